@@ -86,7 +86,7 @@ struct Judge<'a> {
 impl Judge<'_> {
     fn path(&self, node: NodeId, peer: NodeId, found: Option<&PathCheck>) -> String {
         if !self.answers.contains_key(&peer) {
-            return format!("node {} is down", self.name(peer));
+            return format!("node {} is down", self.view.node_name(peer));
         }
         let Some(found) = found else {
             return match data_path_address(self.view, peer) {
@@ -135,7 +135,7 @@ impl Judge<'_> {
         if found.answered > 0 {
             return None;
         }
-        let (own, other) = (self.name(node), self.name(peer));
+        let (own, other) = (self.view.node_name(node), self.view.node_name(peer));
         let keys = |of: NodeId| self.view.node(of)?.description.data_path.encryption.as_ref();
         for (of, name) in [(node, &own), (peer, &other)] {
             if keys(of).is_none_or(|said| said.keys.is_empty()) {
@@ -184,8 +184,11 @@ impl Judge<'_> {
         for (sender, receiver) in [(node, peer), (peer, node)] {
             let seen = self.strangers_at(receiver);
             if !seen.is_empty() {
-                let (from, at, own) =
-                    (self.name(sender), self.name(receiver), self.address(sender));
+                let (from, at, own) = (
+                    self.view.node_name(sender),
+                    self.view.node_name(receiver),
+                    self.address(sender),
+                );
                 return format!(
                     "NAT between the nodes: {at} sees packets from {seen}, which is no node's \
                      address, and none from {own} of {from}; give {from} a --data-path-addr that \
@@ -215,13 +218,9 @@ impl Judge<'_> {
         })
     }
 
-    fn name(&self, node: NodeId) -> String {
-        self.view.node(node).map_or_else(|| node.to_string(), |node| node.hostname().to_owned())
-    }
-
     fn address(&self, node: NodeId) -> String {
         let address = data_path_address(self.view, node);
-        address.map_or_else(|| self.name(node), |address| address.to_string())
+        address.map_or_else(|| self.view.node_name(node), |address| address.to_string())
     }
 }
 

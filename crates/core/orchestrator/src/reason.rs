@@ -100,8 +100,6 @@ fn exhausted(turn: &Turn<'_>, slot: &SlotView<'_>) -> bool {
 pub(crate) fn slot_text(turn: &Turn<'_>, slot: &SlotView<'_>) -> String {
     match slot.key {
         types::SlotKey::Replica(number) => number.to_string(),
-        types::SlotKey::Node(node) => {
-            turn.view.node(node).map_or_else(|| node.to_string(), |n| n.hostname().to_owned())
-        }
+        types::SlotKey::Node(node) => turn.view.node_name(node),
     }
 }

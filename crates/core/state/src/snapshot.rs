@@ -95,6 +95,12 @@ impl Snapshot {
         self.node(task.node?)
     }
 
+    /// The hostname of a node, or its id when there is no such node any more.
+    #[must_use]
+    pub fn node_name(&self, id: NodeId) -> String {
+        self.node(id).map_or_else(|| id.to_string(), |node| node.hostname().to_owned())
+    }
+
     pub fn nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.nodes.values()
     }

@@ -102,3 +102,11 @@ pub struct Meta {
 
 /// Labels, sorted by key.
 pub type Labels = std::collections::BTreeMap<String, String>;
+
+/// `true` if `labels` hold every wanted pair; an empty value wants only the key.
+#[must_use]
+pub fn has_labels(labels: &Labels, wanted: &Labels) -> bool {
+    wanted
+        .iter()
+        .all(|(key, value)| labels.get(key).is_some_and(|found| value.is_empty() || found == value))
+}

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 
-use crate::{Labels, Meta, NetworkId, PortSpec, limits};
+use crate::{Labels, Meta, NetworkId, PortSpec, has_labels, limits};
 
 /// Desired properties of a network, as a user sets them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -544,4 +544,14 @@ pub struct PruneFilter {
     pub labels: Labels,
     /// Labels that they do not have.
     pub not_labels: Labels,
+}
+
+impl PruneFilter {
+    /// `true` if an unused network with these labels, made then, is to be removed.
+    #[must_use]
+    pub fn takes(&self, labels: &Labels, created: base::Timestamp) -> bool {
+        (self.until == base::Timestamp::ZERO || created < self.until)
+            && has_labels(labels, &self.labels)
+            && (self.not_labels.is_empty() || !has_labels(labels, &self.not_labels))
+    }
 }

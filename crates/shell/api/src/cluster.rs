@@ -9,16 +9,15 @@ use std::sync::Arc;
 
 use engine::{Answer, Body, Origin, refused};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use manager::leader::{Forwarded, Whereabouts, replaced_meanwhile, unless_replaced};
+use manager::leader::{
+    Forwarded, LEADERS_ASKED_MAX, Whereabouts, leader_away, replaced_meanwhile, unless_replaced,
+};
 use manager::{ClusterApi, Freshness, not_leader};
 use types::{ErrorCode, Fault};
 
 use crate::caller::caller_of;
 use crate::first_release::Leader as OlderLeader;
 use crate::router::{At, Found};
-
-/// Leaders that a question is asked of while they are replaced; then this manager answers itself.
-const LEADERS_ASKED_MAX: usize = 2;
 
 /// Answers a client's request on a manager, or has the leader answer it.
 pub(crate) async fn answer(
@@ -102,9 +101,7 @@ async fn write(cluster: &ClusterApi, found: &Found<'_>, request: Request<Body>) 
             Err(Fault::new(ErrorCode::Unavailable, message)
                 .hint("run the command there, or upgrade that manager first"))
         }
-        Some(Forwarded::Unreachable) => {
-            Err(not_leader(None).hint(format!("the last known leader, {address}, is away")))
-        }
+        Some(Forwarded::Unreachable) => Err(leader_away(&address)),
         Some(Forwarded::Lost) | None => Err(replaced_meanwhile()),
     }
 }

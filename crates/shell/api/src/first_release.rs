@@ -79,6 +79,12 @@ fn fault_in(response: &Response<Body>) -> Option<Fault> {
     (status.code() != tonic::Code::Ok).then(|| fault_of(&status))
 }
 
+type Answer<T> = Result<tonic::Response<T>, Status>;
+
+fn answered<T>(result: Result<T, Fault>) -> Answer<T> {
+    result.map(tonic::Response::new).map_err(|fault| status_of(&fault))
+}
+
 /// A part of a message that must be there.
 fn given<T>(part: Option<T>) -> Result<T, Fault> {
     part.ok_or_else(|| Fault::invalid("spec", "is missing"))

@@ -210,6 +210,16 @@ impl Filters {
         self.any(key, |value| value == text)
     }
 
+    /// Pairs that a filter wants, written `key` or `key=value`; an empty value stands for any.
+    #[must_use]
+    pub fn pairs(&self, key: &str) -> Labels {
+        let pair = |text: &String| {
+            let (key, value) = text.split_once('=').unwrap_or((text, ""));
+            (key.to_owned(), value.to_owned())
+        };
+        self.values(key).iter().map(pair).collect()
+    }
+
     /// `true` if `labels` have all labels that the filter wants, written `key` or `key=value`.
     #[must_use]
     pub fn labels(&self, key: &str, labels: &Labels) -> bool {

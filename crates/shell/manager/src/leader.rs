@@ -20,6 +20,8 @@ use wire::v1::control_client::ControlClient;
 
 /// What managers speak to each other on their port for docker's API, as TLS names it (ALPN).
 pub const PROTOCOL: &[u8] = b"shoal-engine";
+/// Leaders that a question is asked of while they are replaced; then this manager answers itself.
+pub const LEADERS_ASKED_MAX: usize = 2;
 /// Connections to the leader that are kept for the next request.
 const IDLE_MAX: usize = 16;
 
@@ -40,6 +42,12 @@ pub fn not_leader(leader: Option<&str>) -> Fault {
         },
         None => Fault::new(ErrorCode::NoQuorum, NO_LEADER),
     }
+}
+
+/// The fault of a change whose leader cannot be reached.
+#[must_use]
+pub fn leader_away(address: &str) -> Fault {
+    not_leader(None).hint(format!("the last known leader, {address}, is away"))
 }
 
 /// The same for everything that can become of a proposal.

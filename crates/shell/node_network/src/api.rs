@@ -9,7 +9,7 @@ use base::Timestamp;
 use datapath::{AskedBy, LocalContainer, TunnelTo};
 use types::{
     ErrorCode, Fault, Labels, LocalNetwork, NetworkDriver, NetworkId, NetworkPart, NetworkSpec,
-    PruneFilter, Subnet,
+    PruneFilter, Subnet, has_labels,
 };
 
 use super::NodeNetwork;
@@ -211,12 +211,6 @@ fn is_used(known: &KnownNetwork, containers: &[(String, LocalContainer)]) -> boo
     containers.iter().any(|(_, container)| container.links.iter().any(|end| end.network == id))
 }
 
-fn has_labels(own: &Labels, wanted: &Labels) -> bool {
-    wanted
-        .iter()
-        .all(|(key, value)| own.get(key).is_some_and(|there| value.is_empty() || there == value))
-}
-
 fn is_listed(known: &KnownNetwork, filter: &NetworkFilter, in_use: bool) -> bool {
     let any = |wanted: &[String], own: &str| wanted.is_empty() || wanted.iter().any(|w| w == own);
     let id = known.id().to_string();
@@ -236,13 +230,10 @@ fn is_listed(known: &KnownNetwork, filter: &NetworkFilter, in_use: bool) -> bool
 }
 
 fn is_pruned(network: &LocalNetwork, filter: &PruneFilter) -> bool {
-    let labels = &network.spec.labels;
     !network.id.is_predefined()
         && !network.swarm
         && !network.spec.config_only
-        && (filter.until == Timestamp::ZERO || network.created < filter.until)
-        && has_labels(labels, &filter.labels)
-        && (filter.not_labels.is_empty() || !has_labels(labels, &filter.not_labels))
+        && filter.takes(&network.spec.labels, network.created)
 }
 
 fn view(known: &KnownNetwork, containers: &[(String, LocalContainer)]) -> NetworkView {

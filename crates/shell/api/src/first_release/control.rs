@@ -13,23 +13,22 @@ use futures::{Stream, StreamExt};
 use http::{Request as HttpRequest, Response as HttpResponse};
 use http_body_util::Limited;
 use manager::api::{Freshness, LogRequest, Turn, find, settings_of};
-use manager::leader::{Whereabouts, replaced_meanwhile, unless_replaced};
+use manager::leader::{
+    LEADERS_ASKED_MAX, Whereabouts, leader_away, replaced_meanwhile, unless_replaced,
+};
 use manager::{ClusterApi, not_leader};
 use state::Snapshot;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 use tower::{Service as _, ServiceExt as _};
 use types::{ErrorCode, Fault, NetworkSpec, NodeId, NodeRole, NodeSpec, ServiceId, ServiceSpec};
 use wire::status_of;
 use wire::v1;
 use wire::v1::control_server::{Control, ControlServer};
 
-use super::{fault_in, given, prune_filter, reads, refused, views};
+use super::{Answer, answered, fault_in, given, prune_filter, reads, refused, views};
 use crate::caller::caller_of;
 use crate::routes::for_services;
 use crate::server::Server;
-
-/// Leaders that a question is asked of while they are replaced; then this manager answers itself.
-const LEADERS_ASKED_MAX: usize = 2;
 
 /// Answers a call on the leader; another manager forwards it, or answers a question from its own
 /// copy when nobody leads.
@@ -94,9 +93,7 @@ async fn answer_client(
                 }
             }
             Some(Err(_)) if !reads => {
-                return Err(
-                    not_leader(None).hint(format!("the last known leader, {address}, is away"))
-                );
+                return Err(leader_away(&address));
             }
             None if !reads => return Err(replaced_meanwhile()),
             Some(Err(_)) => break,
@@ -125,12 +122,6 @@ async fn serve(cluster: ClusterApi, request: HttpRequest<Body>) -> HttpResponse<
 struct ControlApi {
     cluster: ClusterApi,
     caller: types::Caller,
-}
-
-type Answer<T> = Result<Response<T>, Status>;
-
-fn answered<T>(result: Result<T, Fault>) -> Answer<T> {
-    result.map(Response::new).map_err(|fault| status_of(&fault))
 }
 
 impl ControlApi {

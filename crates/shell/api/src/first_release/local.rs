@@ -18,7 +18,7 @@ use wire::v1::{self, LocalState};
 use membership::{InitOptions, JoinOptions, Node, Standing};
 use node_network::{NetworkContainer, NetworkFilter, NetworkView, TunnelTo, Wishes};
 
-use super::{given, prune_filter};
+use super::{answered, given, prune_filter};
 use crate::routes::{fault, finish};
 
 /// The service `Local`.
@@ -28,10 +28,6 @@ pub(super) struct LocalApi {
 }
 
 type Events = Pin<Box<dyn Stream<Item = Result<v1::ImageEvent, Status>> + Send>>;
-
-fn answer<T>(result: Result<T, Fault>) -> Result<Response<T>, Status> {
-    result.map(Response::new).map_err(|fault| status_of(&fault))
-}
 
 fn image(record: ImageRecord) -> v1::Image {
     v1::Image {
@@ -164,7 +160,7 @@ impl Local for LocalApi {
             force_new_cluster: request.force_new_cluster,
         };
         let made = finish(async move { node.init(options).await }).await;
-        answer(made.map(|made| v1::InitResponse {
+        answered(made.map(|made| v1::InitResponse {
             node_id: wire::bytes_of(made.node.0),
             worker_token: made.worker_token,
             address: made.address,
@@ -185,7 +181,7 @@ impl Local for LocalApi {
             availability: availability(request.availability).map_err(|fault| status_of(&fault))?,
         };
         let joined = finish(async move { node.join(options).await }).await;
-        answer(joined.map(|joined| v1::JoinResponse {
+        answered(joined.map(|joined| v1::JoinResponse {
             node_id: wire::bytes_of(joined.node.0),
             manager: joined.is_manager,
         }))
@@ -197,7 +193,7 @@ impl Local for LocalApi {
     ) -> Result<Response<v1::LeaveResponse>, Status> {
         let node = Arc::clone(&self.node);
         let left = finish(async move { node.leave(request.into_inner().force).await }).await;
-        answer(left.map(|()| v1::LeaveResponse {}))
+        answered(left.map(|()| v1::LeaveResponse {}))
     }
 
     async fn list_images(
@@ -212,7 +208,7 @@ impl Local for LocalApi {
             return Ok(Response::new(v1::ImageList { images }));
         }
         let images = self.node.runtime.list_images().await.map_err(|error| fault(&error));
-        answer(images.map(|all| v1::ImageList { images: all.into_iter().map(image).collect() }))
+        answered(images.map(|all| v1::ImageList { images: all.into_iter().map(image).collect() }))
     }
 
     type PullImageStream = Events;
@@ -248,7 +244,7 @@ impl Local for LocalApi {
         let request = request.into_inner();
         let lines = self.node.runtime.remove_image(&request.reference, request.force).await;
         let lines = lines.map_err(|error| fault(&error));
-        answer(lines.map(|lines| v1::RemoveImageResponse { lines }))
+        answered(lines.map(|lines| v1::RemoveImageResponse { lines }))
     }
 
     async fn create_network(
@@ -260,7 +256,7 @@ impl Local for LocalApi {
         let spec = spec.map_err(|fault| status_of(&fault))?;
         let made = finish(async move { node.create_network(spec).await }).await;
         let warnings = Vec::new();
-        answer(made.map(|id| v1::CreateNetworkResponse { id: wire::bytes_of(id.0), warnings }))
+        answered(made.map(|id| v1::CreateNetworkResponse { id: wire::bytes_of(id.0), warnings }))
     }
 
     async fn list_networks(
@@ -287,7 +283,7 @@ impl Local for LocalApi {
     ) -> Result<Response<v1::NodeNetworkView>, Status> {
         let request = request.into_inner();
         let text = network_ref(&request.r#ref).map_err(|fault| status_of(&fault))?;
-        answer(self.node.network().get(text).await.map(network_view))
+        answered(self.node.network().get(text).await.map(network_view))
     }
 
     async fn remove_network(
@@ -300,7 +296,7 @@ impl Local for LocalApi {
             let network = node.network();
             network.remove(network_ref(&wanted)?).await
         });
-        answer(removed.await.map(|()| v1::Empty {}))
+        answered(removed.await.map(|()| v1::Empty {}))
     }
 
     async fn prune_networks(
@@ -309,7 +305,7 @@ impl Local for LocalApi {
     ) -> Result<Response<v1::PruneNetworksResponse>, Status> {
         let (node, filter) = (Arc::clone(&self.node), prune_filter(request.into_inner()));
         let names = finish(async move { node.network().prune(&filter).await });
-        answer(names.await.map(|names| v1::PruneNetworksResponse { names }))
+        answered(names.await.map(|names| v1::PruneNetworksResponse { names }))
     }
 
     async fn connect_network(
@@ -321,7 +317,7 @@ impl Local for LocalApi {
         let wishes = Wishes::parse(&ip, &ip6, aliases).map_err(|fault| status_of(&fault))?;
         let node = Arc::clone(&self.node);
         let done = finish(async move { node.connect_network(&network, &container, wishes).await });
-        answer(done.await.map(|()| v1::Empty {}))
+        answered(done.await.map(|()| v1::Empty {}))
     }
 
     async fn disconnect_network(
@@ -332,7 +328,7 @@ impl Local for LocalApi {
         let node = Arc::clone(&self.node);
         let done =
             finish(async move { node.disconnect_network(&network, &container, force).await });
-        answer(done.await.map(|()| v1::Empty {}))
+        answered(done.await.map(|()| v1::Empty {}))
     }
 }
 

@@ -10,7 +10,7 @@ use manager::api::{
     find, tasks, with_prefix,
 };
 use state::Snapshot;
-use types::{Cluster, Fault, Network, Node, Service, Task, TaskState};
+use types::{Cluster, Fault, Network, Node, Service, Task, TaskState, has_labels};
 use wire::v1;
 use wire::v1::{check_networks_item, logs_item};
 
@@ -34,7 +34,7 @@ pub(super) fn is_service_listed(request: &v1::ListServicesRequest, service: &Ser
     find::any_prefix(&request.ids, &service.id.to_string())
         && find::any_prefix(&request.names, &service.spec.name)
         && (request.modes.is_empty() || request.modes.iter().any(|wanted| wanted == mode))
-        && find::has_labels(&service.spec.labels, &request.labels)
+        && has_labels(&service.spec.labels, &request.labels)
 }
 
 pub(super) fn node(cluster: &ClusterApi, view: &Snapshot, node: &Node) -> v1::NodeView {
@@ -52,8 +52,8 @@ pub(super) fn is_node_listed(request: &v1::ListNodesRequest, node: &Node) -> boo
     find::any_prefix(&request.ids, &node.id.to_string())
         && find::any_prefix(&request.names, node.hostname())
         && (request.roles.is_empty() || request.roles.contains(&(node.spec.role as i32)))
-        && find::has_labels(&node.spec.labels, &request.node_labels)
-        && find::has_labels(&node.description.engine_labels, &request.engine_labels)
+        && has_labels(&node.spec.labels, &request.node_labels)
+        && has_labels(&node.description.engine_labels, &request.engine_labels)
 }
 
 pub(super) fn task(view: &Snapshot, task: &Task) -> v1::TaskView {
@@ -77,7 +77,7 @@ pub(super) fn is_task_listed(view: &Snapshot, request: &v1::ListTasksRequest, ta
     };
     let labels = || {
         let service = view.service(task.service);
-        service.is_some_and(|service| find::has_labels(&service.spec.labels, &request.labels))
+        service.is_some_and(|service| has_labels(&service.spec.labels, &request.labels))
     };
     find::any_prefix(&request.ids, &task.id.to_string())
         && find::any_prefix(&request.names, &find::task_name(view, task))
@@ -104,7 +104,7 @@ pub(super) fn is_network_listed(
         && one_of(&request.scopes, "swarm")
         // Docker counts the ingress network among those that users made.
         && one_of(&request.types, "custom")
-        && find::has_labels(&network.spec.labels, &request.labels)
+        && has_labels(&network.spec.labels, &request.labels)
         && request.dangling.is_none_or(|dangling| dangling != view.is_network_used(network.id))
 }
 
@@ -166,9 +166,7 @@ pub(super) fn key_progress(view: &Snapshot) -> v1::NetworkKeyProgress {
     let progress = dispatch::key_progress(view);
     let lag = |lag: &KeyLag| v1::NetworkKeyLag {
         node: wire::bytes_of(lag.node.0),
-        name: view
-            .node(lag.node)
-            .map_or_else(|| lag.node.to_string(), |node| node.hostname().to_owned()),
+        name: view.node_name(lag.node),
         waits_for: lag.waits_for.to_owned(),
     };
     v1::NetworkKeyProgress {

@@ -151,9 +151,7 @@ async fn send(tx: &Sender, item: CheckItem) -> Result<(), ReaderGone> {
 }
 
 fn checked_path(view: &Snapshot, network: &Network, verdict: PathVerdict) -> CheckedPath {
-    let name = |id: NodeId| {
-        view.node(id).map_or_else(|| id.to_string(), |node| node.hostname().to_owned())
-    };
+    let name = |id: NodeId| view.node_name(id);
     let address = verdict.peer.and_then(|peer| data_path_address(view, peer));
     let found = verdict.found.as_ref();
     CheckedPath {

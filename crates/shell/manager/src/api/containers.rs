@@ -23,7 +23,7 @@ impl ClusterApi {
             Fault::new(ErrorCode::Conflict, format!("task {name} is not on any node yet"))
         })?;
         self.dispatcher.call(self.mint(), node).await.map_err(|why| {
-            let name = view.node(node).map_or_else(|| node.to_string(), |n| n.hostname().into());
+            let name = view.node_name(node);
             let message = format!("node {name} cannot be asked for its container: {why}");
             Fault::new(ErrorCode::Unavailable, message)
         })

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use state::Snapshot;
-use types::{ErrorCode, Fault, Labels, Network, Node, Service, Slot, Task};
+use types::{ErrorCode, Fault, Network, Node, Service, Slot, Task};
 
 pub fn service<'a>(view: &'a Snapshot, text: &str) -> Result<&'a Arc<Service>, Fault> {
     if let Some(found) = text.parse().ok().and_then(|id| view.service(id)) {
@@ -62,13 +62,6 @@ pub fn one<T>(kind: &str, text: &str, mut matches: impl Iterator<Item = T>) -> R
             format!("{kind} {text} is ambiguous ({} matches found)", more + 1),
         )),
     }
-}
-
-/// `true` if `labels` hold every wanted pair; an empty value wants only the key.
-pub fn has_labels(labels: &Labels, wanted: &Labels) -> bool {
-    wanted
-        .iter()
-        .all(|(key, value)| labels.get(key).is_some_and(|found| value.is_empty() || found == value))
 }
 
 /// `true` if `text` begins with one of the prefixes, or if there are none.

@@ -163,7 +163,7 @@ impl Follower {
                 continue;
             }
             *since = None;
-            let name = view.node(node).map_or_else(|| node.to_string(), |n| n.hostname().into());
+            let name = view.node_name(node);
             let warning =
                 format!("node {name} is away: its part of the logs comes when it is back");
             // A reader with a full queue has other worries.

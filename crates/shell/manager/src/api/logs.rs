@@ -239,7 +239,7 @@ impl ClusterApi {
             let _ = tx.try_send(Ok(LogItem::Warning(warning)));
         }
         for node in &reached.away {
-            let name = view.node(*node).map_or_else(|| node.to_string(), |n| n.hostname().into());
+            let name = view.node_name(*node);
             let warning = format!("node {name} is away: its part of the logs is missing");
             let _ = tx.try_send(Ok(LogItem::Warning(warning)));
             self.broker.done(id, *node);
@@ -258,8 +258,7 @@ async fn watch_reader(api: ClusterApi, id: Id, tx: Sender, view: Snapshot) {
         let now = api.clock.monotonic();
         if now >= deadline && tx.capacity() == ITEMS_MAX {
             for node in api.broker.waiting(id) {
-                let name =
-                    view.node(node).map_or_else(|| node.to_string(), |n| n.hostname().into());
+                let name = view.node_name(node);
                 let warning = format!("node {name} does not answer: its logs may be incomplete");
                 let _ = tx.try_send(Ok(LogItem::Warning(warning)));
             }
@@ -317,7 +316,7 @@ impl Targets {
 fn names(view: &Snapshot, id: TaskId) -> Option<(TaskId, Names)> {
     let task = view.task(id)?;
     let node = task.node?;
-    let node_name = view.node(node).map_or_else(|| node.to_string(), |n| n.hostname().to_owned());
+    let node_name = view.node_name(node);
     let names = Names { service: task.service, task: find::task_name(view, task), node, node_name };
     Some((id, names))
 }

@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use base::{Millis, Timestamp};
+use base::Millis;
 use ipnet::IpNet;
 use ports::Clock;
 use state::{Change, Snapshot};
@@ -16,7 +16,7 @@ use types::{
     PruneFilter, nets_overlap,
 };
 
-use super::{ClusterApi, Turn, find};
+use super::{ClusterApi, Turn};
 
 /// Node on a network, with the faults of its paths there.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,12 +121,9 @@ fn colliding_route(view: &Snapshot, net: IpNet) -> Option<(IpNet, &Arc<Node>)> {
 }
 
 fn is_pruned(view: &Snapshot, filter: &PruneFilter, network: &Network) -> bool {
-    let labels = &network.spec.labels;
     !network.spec.ingress
         && !view.is_network_used(network.id)
-        && (filter.until == Timestamp::ZERO || network.meta.created < filter.until)
-        && find::has_labels(labels, &filter.labels)
-        && (filter.not_labels.is_empty() || !find::has_labels(labels, &filter.not_labels))
+        && filter.takes(&network.spec.labels, network.meta.created)
 }
 
 /// Of the ingress network every node is one, for each publishes its ports.

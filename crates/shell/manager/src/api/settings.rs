@@ -7,7 +7,7 @@ use std::str::FromStr;
 use dispatch::{KeyLag, KeyProgress};
 use pki::{JoinToken, UnlockKey};
 use state::{Change, Snapshot};
-use types::{Cluster, ClusterSpec, ErrorCode, Fault, NodeId, NodeRole};
+use types::{Cluster, ClusterSpec, ErrorCode, Fault, NodeRole};
 
 use super::{ClusterApi, Turn};
 use crate::authority;
@@ -131,7 +131,7 @@ fn lock_change(autolock: bool, known: &str) -> Result<Option<Change>, Fault> {
 }
 
 fn still_changing(view: &Snapshot, progress: &KeyProgress) -> Fault {
-    let name = |lag: &KeyLag| format!("{} waits for {}", hostname(view, lag.node), lag.waits_for);
+    let name = |lag: &KeyLag| format!("{} waits for {}", view.node_name(lag.node), lag.waits_for);
     let mut texts: Vec<String> = progress.lags.iter().take(LAGS_NAMED_MAX).map(name).collect();
     if let more @ 1.. = progress.lags.len() - texts.len() {
         texts.push(format!("and {more} more"));
@@ -144,10 +144,6 @@ fn still_changing(view: &Snapshot, progress: &KeyProgress) -> Fault {
     Fault::new(ErrorCode::FailedPrecondition, message).hint(
         "try again when these nodes are done; one that is broken is not waited for once it is down",
     )
-}
-
-fn hostname(view: &Snapshot, id: NodeId) -> String {
-    view.node(id).map_or_else(|| id.to_string(), |node| node.hostname().to_owned())
 }
 
 /// Nodes that a refusal names.

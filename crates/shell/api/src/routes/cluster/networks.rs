@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use engine::object::{self, NetworkPeer, NetworkRequest, NetworkService, NetworkTask};
-use engine::{Answer, ApiRequest, Filters};
+use engine::{Answer, ApiRequest, Filters, Query};
 use manager::Turn;
 use manager::api::{self, data_path_address, find, with_prefix};
 use serde_json::json;
@@ -119,15 +119,18 @@ pub(crate) async fn remove(turn: Turn, request: ApiRequest) -> Answer {
     Ok(engine::no_content())
 }
 
+/// Which unused networks are to go, of the cluster and of a node.
+pub(crate) fn prune_filter(query: &Query, now: Timestamp) -> Result<PruneFilter, Fault> {
+    let filters = query.filters(PRUNE_FILTERS)?;
+    Ok(PruneFilter {
+        until: engine::until(&filters, now)?.unwrap_or_default(),
+        labels: filters.pairs("label"),
+        not_labels: filters.pairs("label!"),
+    })
+}
+
 pub(crate) async fn prune(turn: Turn, request: ApiRequest) -> Answer {
-    let filters = request.query.filters(PRUNE_FILTERS)?;
-    let until = engine::until(&filters, turn.api.now())?.unwrap_or(Timestamp::ZERO);
-    let pair = |text: &String| {
-        let (key, value) = text.split_once('=').unwrap_or((text, ""));
-        (key.to_owned(), value.to_owned())
-    };
-    let labels = |key| filters.values(key).iter().map(pair).collect();
-    let filter = PruneFilter { until, labels: labels("label"), not_labels: labels("label!") };
+    let filter = prune_filter(&request.query, turn.api.now())?;
     let names = turn.prune_networks(&filter).await?;
     Ok(engine::json(&json!({ "NetworksDeleted": names })))
 }

@@ -78,9 +78,7 @@ fn progress(view: &Snapshot) -> Answer {
     let progress = dispatch::key_progress(view);
     let lag = |lag: &dispatch::KeyLag| KeyLag {
         node_id: lag.node.to_string(),
-        name: view
-            .node(lag.node)
-            .map_or_else(|| lag.node.to_string(), |node| node.hostname().to_owned()),
+        name: view.node_name(lag.node),
         waits_for: lag.waits_for.to_owned(),
     };
     Ok(engine::json(&NetworkKeys {

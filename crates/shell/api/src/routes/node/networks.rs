@@ -12,12 +12,13 @@ use engine::{Answer, ApiRequest, Query, escaped};
 use http::{HeaderMap, Method};
 use serde::de::DeserializeOwned;
 use serde_json::json;
-use types::{ErrorCode, Fault, NetworkId, PruneFilter};
+use types::{ErrorCode, Fault, NetworkId};
 
 use membership::Node;
 use node_network::{NetworkContainer, NetworkFilter, NetworkView, TunnelTo, Wishes};
 
 use super::{about, finish};
+use crate::routes::cluster::networks::prune_filter;
 use crate::server::Server;
 
 const FILTERS: &[&str] = &["dangling", "driver", "id", "label", "name", "scope", "type"];
@@ -86,15 +87,11 @@ fn tunnels(view: &NetworkView) -> Vec<TunnelStatus> {
 
 pub(crate) async fn list(server: Server, request: ApiRequest) -> Answer {
     let filters = request.query.filters(FILTERS)?;
-    let pair = |text: &String| {
-        let (key, value) = text.split_once('=').unwrap_or((text, ""));
-        (key.to_owned(), value.to_owned())
-    };
     let own = NetworkFilter {
         ids: filters.values("id").to_vec(),
         names: filters.values("name").to_vec(),
         drivers: filters.values("driver").to_vec(),
-        labels: filters.values("label").iter().map(pair).collect(),
+        labels: filters.pairs("label"),
         scopes: filters.values("scope").to_vec(),
         types: filters.values("type").to_vec(),
         dangling: filters.flag("dangling")?,
@@ -252,16 +249,7 @@ struct PruneReport {
 }
 
 pub(crate) async fn prune(server: Server, request: ApiRequest) -> Answer {
-    let filters = request.query.filters(&["label", "label!", "until"])?;
-    let pair = |text: &String| {
-        let (key, value) = text.split_once('=').unwrap_or((text, ""));
-        (key.to_owned(), value.to_owned())
-    };
-    let filter = PruneFilter {
-        until: engine::until(&filters, server.node().now())?.unwrap_or_default(),
-        labels: filters.values("label").iter().map(pair).collect(),
-        not_labels: filters.values("label!").iter().map(pair).collect(),
-    };
+    let filter = prune_filter(&request.query, server.node().now())?;
     let node = Arc::clone(server.node());
     let mut names = finish(async move { node.network().prune(&filter).await }).await?;
     let path = format!("/networks/prune?filters={}", escaped(request.query.get("filters")));
