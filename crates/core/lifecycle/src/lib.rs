@@ -5,6 +5,8 @@
 //! Invariant: the observed state never goes back, and one call asks for exactly one thing.
 //! Ask again: after every operation, observation or changed assignment.
 
+pub mod keep;
+
 use std::sync::Arc;
 
 use base::Timestamp;

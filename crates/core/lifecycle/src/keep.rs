@@ -1,0 +1,190 @@
+//! One standalone container: whether to start, stop or remove it.
+//!
+//! Owns: restart policies, their back-off, and the record that commands change.
+//! Does not know: containers, files, the cluster.
+//! Invariant: each start is a run with a number, stored before the run begins. An observation
+//! counts only for its own run, so a crash between any two steps starts nothing twice.
+
+use base::{Millis, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// State that a container is to reach.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Goal {
+    #[default]
+    Stopped,
+    Running,
+    /// It runs, and a user has sent it its stop signal: no policy starts it again.
+    LastRun,
+    Removed,
+    RemovedWithVolumes,
+}
+
+impl Goal {
+    #[must_use]
+    pub const fn is_removal(self) -> bool {
+        matches!(self, Self::Removed | Self::RemovedWithVolumes)
+    }
+}
+
+/// Rule for the end of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Policy {
+    No,
+    /// `--rm`.
+    Remove,
+    /// At most so many restarts; zero: any number.
+    OnFailure(u64),
+    UnlessStopped,
+    Always,
+}
+
+/// The stored progress of a container.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RunRecord {
+    pub goal: Goal,
+    /// The newest run that was asked for, from 1.
+    pub run: u64,
+    /// The newest run whose end stands in `exit`.
+    pub ended: u64,
+    pub exit: RunExit,
+    /// Restarts by the policy since the last start by hand.
+    pub restarts: u64,
+    /// Pause between `exit` and `run`; zero after a start by hand.
+    pub backoff: Millis,
+    /// Boot id of the machine at the last command.
+    pub boot: String,
+}
+
+/// The end of a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RunExit {
+    pub code: i32,
+    pub oom: bool,
+    /// Reason why the program could not be started; empty if it ran.
+    pub error: String,
+    /// Start and end of the last run whose program ran.
+    pub span: Option<(Timestamp, Timestamp)>,
+    pub at: Timestamp,
+}
+
+/// The newest run, as the runtime shows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RunObservation {
+    NotBegun,
+    Running(u64),
+    Ended(u64, RunExit),
+}
+
+/// Facts of the node that a decision needs.
+#[derive(Clone, Copy, Debug)]
+pub struct Surroundings<'a> {
+    pub now: Timestamp,
+    pub boot: &'a str,
+    /// The machine is about to go down: nothing runs, and goals stay for the next boot.
+    pub halted: bool,
+    /// Time since which the container waits for others that it needs; `None`: they are ready.
+    pub blocked_since: Option<Timestamp>,
+}
+
+/// The next thing to do. Ask again after it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum KeepStep {
+    Wait,
+    Sleep(Millis),
+    Start,
+    Stop,
+    /// A run has ended: store this record.
+    Finish(RunRecord),
+    Store(RunRecord),
+    Remove,
+}
+
+impl RunRecord {
+    /// The record after `start` or `restart`. An earlier run that goes on is stopped first.
+    #[must_use]
+    pub fn started(&self) -> Self {
+        let run = self.run + 1;
+        Self { goal: Goal::Running, run, restarts: 0, backoff: Millis::ZERO, ..self.clone() }
+    }
+
+    /// The record after the end of a run, or after a start that failed.
+    #[must_use]
+    pub fn finished(&self, run: u64, exit: &RunExit, policy: Policy) -> Self {
+        let span = exit.span.or(self.exit.span);
+        let mut next = Self { ended: run, exit: RunExit { span, ..exit.clone() }, ..self.clone() };
+        if run < self.run || !matches!(self.goal, Goal::Running | Goal::LastRun) {
+            return next;
+        }
+        let is_due = match policy {
+            Policy::No | Policy::Remove => false,
+            Policy::OnFailure(max) => exit.code != 0 && (max == 0 || self.restarts < max),
+            Policy::UnlessStopped | Policy::Always => true,
+        };
+        if !is_due || self.goal == Goal::LastRun {
+            return Self { goal: Goal::Stopped, ..next };
+        }
+        let was_steady = exit.span.is_some_and(|(start, end)| end.since(start) >= STEADY_RUN);
+        let doubled = self.backoff.saturating_mul(2).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        next.backoff = if was_steady { BACKOFF_MIN } else { doubled };
+        (next.run, next.restarts) = (run + 1, self.restarts + 1);
+        next
+    }
+}
+
+/// Decides the next step for one container.
+#[must_use]
+pub fn decide_keep(
+    record: &RunRecord,
+    policy: Policy,
+    seen: &RunObservation,
+    around: Surroundings<'_>,
+) -> KeepStep {
+    match seen {
+        RunObservation::Running(run) => {
+            let may_run = matches!(record.goal, Goal::Running | Goal::LastRun) && !around.halted;
+            return if may_run && *run == record.run { KeepStep::Wait } else { KeepStep::Stop };
+        }
+        RunObservation::Ended(run, exit) if *run > record.ended => {
+            return KeepStep::Finish(record.finished(*run, exit, policy));
+        }
+        RunObservation::Ended(..) | RunObservation::NotBegun => {}
+    }
+    let is_new_boot = record.boot != around.boot && record.exit.span.is_some();
+    match (record.goal, policy) {
+        (Goal::Removed | Goal::RemovedWithVolumes, _) => KeepStep::Remove,
+        (Goal::Running, _) => decide_start(record, around),
+        (_, Policy::Remove) if record.run > 0 => KeepStep::Remove,
+        (_, Policy::Always) if is_new_boot => KeepStep::Store(record.started()),
+        _ => KeepStep::Wait,
+    }
+}
+
+fn decide_start(record: &RunRecord, around: Surroundings<'_>) -> KeepStep {
+    let Surroundings { now, halted, blocked_since, .. } = around;
+    // A time in the future is that of a clock which was set back: it holds nothing up.
+    let is_within = |from: Timestamp, length: Millis| (from..from + length).contains(&now);
+    if halted {
+        KeepStep::Wait
+    } else if is_within(record.exit.at, record.backoff) {
+        KeepStep::Sleep((record.exit.at + record.backoff).since(now))
+    } else if blocked_since.is_some_and(|since| is_within(since, BLOCKED_MAX)) {
+        KeepStep::Sleep(BLOCKED_PERIOD)
+    } else {
+        KeepStep::Start
+    }
+}
+
+/// Docker's back-off, and the length of a run after which it begins anew.
+const BACKOFF_MIN: Millis = Millis(100);
+const BACKOFF_MAX: Millis = Millis::from_secs(60);
+const STEADY_RUN: Millis = Millis::from_secs(10);
+/// A dependency that never gets ready, or a cycle, delays a start by this much.
+const BLOCKED_MAX: Millis = Millis::from_secs(60);
+const BLOCKED_PERIOD: Millis = Millis(100);
+
+#[cfg(test)]
+mod tests;
