@@ -95,7 +95,8 @@ fn check_update(kind: &str, config: &UpdateConfig) -> Result<(), Fault> {
 }
 
 impl TaskSpec {
-    fn check(&self, level: u32) -> Result<(), Fault> {
+    /// Refuses a template that no node can run, or that needs more than this format level.
+    pub fn check(&self, level: u32) -> Result<(), Fault> {
         self.container.check(level)?;
         check_resources("limit", &self.resources.limits)?;
         check_resources("reserve", &self.resources.reservations)?;

@@ -170,3 +170,7 @@ pub const FORMAT_LEVEL: u32 = 3;
 /// Secrets and configs together, and their bytes: every manager keeps all of them in memory.
 pub const DATA_OBJECTS_MAX: usize = 10_000;
 pub const DATA_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+/// Size of a container's log file, and how many are kept, unless its options say otherwise.
+pub const LOG_FILE_BYTES: u64 = 10 * 1024 * 1024;
+pub const LOG_FILES: u32 = 5;

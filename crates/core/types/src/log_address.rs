@@ -22,6 +22,17 @@ pub enum LogAddress {
 pub const SHIPPING_DRIVERS: [&str; 4] = ["fluentd", "gelf", "journald", "syslog"];
 
 impl LogDriver {
+    /// Bytes of one log file, and how many are kept.
+    #[must_use]
+    pub fn rotation(&self) -> (u64, u32) {
+        if self.name == "none" {
+            return (0, 0);
+        }
+        let bytes = self.options.get("max-size").and_then(|text| crate::parse_size(text));
+        let files = self.options.get("max-file").and_then(|text| text.parse().ok());
+        (bytes.unwrap_or(crate::limits::LOG_FILE_BYTES), files.unwrap_or(crate::limits::LOG_FILES))
+    }
+
     /// `None`: the node itself keeps the lines.
     ///
     /// # Errors

@@ -10,14 +10,11 @@ use ports::network::{ContainerNetwork, ContainerSetup, Drain, HostPort};
 use ports::runtime::ContainerConfig;
 use template::Scope;
 use types::{
-    Attachment, Claims, ContainerSpec, Fault, Labels, LogDriver, NetworkId, NodeId, Platform,
+    Attachment, Claims, ContainerSpec, Fault, Labels, NetworkId, NodeId, Platform,
     SHIPPING_DRIVERS, ServiceId, Slot, TaskId, TaskNetwork, TaskSpec,
 };
 use wire::v1;
 
-/// Bytes of one log file, and how many are kept.
-const LOG_FILE_BYTES: u64 = 10 * 1024 * 1024;
-const LOG_FILES: u32 = 5;
 /// Characters of an identity that make a host name, as docker's.
 const HOSTNAME_CHARS: usize = 12;
 
@@ -173,7 +170,7 @@ pub(crate) fn container_config(
     let mut env =
         vec![format!("SHOAL_TASK_NAME={}", task.name()), format!("SHOAL_NODE={}", task.node_name)];
     env.extend(resources(spec, claims));
-    let (log_file_bytes, log_files) = logs(spec.log_driver.as_ref());
+    let (log_file_bytes, log_files) = spec.log_driver.clone().unwrap_or_default().rotation();
     ContainerConfig {
         id,
         name,
@@ -197,18 +194,6 @@ fn resources(spec: &TaskSpec, claims: &Claims) -> impl Iterator<Item = String> {
         let value = claims.get(kind).map_or_else(|| count.to_string(), |names| names.join(","));
         format!("DOCKER_RESOURCE_{}={value}", kind.to_uppercase())
     })
-}
-
-/// Bytes of a file, and how many there are.
-fn logs(driver: Option<&LogDriver>) -> (u64, u32) {
-    let Some(driver) = driver else { return (LOG_FILE_BYTES, LOG_FILES) };
-    if driver.name == "none" {
-        return (0, 0);
-    }
-    let option = |name: &str| driver.options.get(name);
-    let bytes = option("max-size").and_then(|text| types::parse_size(text));
-    let files = option("max-file").and_then(|text| text.parse().ok());
-    (bytes.unwrap_or(LOG_FILE_BYTES), files.unwrap_or(LOG_FILES))
 }
 
 #[cfg(test)]

@@ -24,14 +24,14 @@ pub struct ContainerSummary {
     pub labels: BTreeMap<String, String>,
     pub state: String,
     pub status: String,
-    pub host_config: HostConfig,
+    pub host_config: HostSummary,
     pub network_settings: Value,
     pub mounts: Vec<Value>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub struct HostConfig {
+pub struct HostSummary {
     pub network_mode: String,
 }
 

@@ -6,6 +6,7 @@
 
 mod check;
 mod container;
+pub mod create;
 mod data;
 mod event;
 mod image;
@@ -23,7 +24,7 @@ use base::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub use check::{CheckLine, CheckProgress, CheckedPath};
-pub use container::{ContainerState, ContainerSummary, HostConfig, add_settings};
+pub use container::{ContainerState, ContainerSummary, HostSummary, add_settings};
 pub use data::{Data, DataSpec, Driver};
 pub use event::{Actor, Event};
 pub use image::{

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use base::{Millis, Timestamp};
 use engine::object::{
-    ContainerState as StateView, ContainerSummary, HostConfig, add_settings, container_id_of,
+    ContainerState as StateView, ContainerSummary, HostSummary, add_settings, container_id_of,
     familiar, log_attributes, log_details, task_of_container,
 };
 use engine::{Answer, ApiRequest, Stream};
@@ -101,7 +101,7 @@ pub(crate) fn summary(facts: &ContainerFacts) -> ContainerSummary {
         created: facts.created.0 / 1_000,
         labels: facts.labels.clone(),
         state: state_name(&facts.state).to_owned(),
-        host_config: HostConfig { network_mode: "default".into() },
+        host_config: HostSummary { network_mode: "default".into() },
         network_settings: json!({ "Networks": {} }),
         ..ContainerSummary::default()
     }
