@@ -7,10 +7,11 @@
 here=$PWD
 run=/run/$name
 export DOCKER_HOST="unix://$run/shoal.sock"
+program=${SHOAL_BIN:-${CARGO_TARGET_DIR:-$here/target}/debug/shoal}
 host_pids=
 
 inside() { nsenter --net="/run/netns/$name" "$@"; }
-shoal() { "$here/target/debug/shoal" -H "$DOCKER_HOST" "$@"; }
+shoal() { "$program" -H "$DOCKER_HOST" "$@"; }
 
 begin_host() {
     ip netns add "$name"
@@ -31,23 +32,47 @@ in_background() {
     host_pids="$! $host_pids"
 }
 
-# begin_daemon OPTION...: waits until it answers
-begin_daemon() {
-    in_background "$work/daemon.log" target/debug/shoal daemon --data-dir "$work/data" --run-dir "$run" "$@"
-    tries=0
-    until shoal version >/dev/null 2>&1; do
+# wait_for LOG COMMAND...: until it succeeds
+wait_for() {
+    log=$1 tries=0
+    shift
+    until "$@" >/dev/null 2>&1; do
         tries=$((tries + 1))
-        [ "$tries" -lt 300 ] || { echo "no daemon after 30 s: see $work/daemon.log" >&2; exit 1; }
+        [ "$tries" -lt 300 ] || { echo "no success of \`$*\` after 30 s: see $log" >&2; exit 1; }
         sleep 0.1
     done
 }
 
+# begin_daemon OPTION...: waits until it answers
+begin_daemon() {
+    in_background "$work/daemon.log" "$program" daemon --data-dir "$work/data" --run-dir "$run" "$@"
+    wait_for "$work/daemon.log" shoal version
+}
+
+# Containers and netd outlive a daemon. Its cgroups carry the id of its data directory.
+end_leftovers() {
+    instance=$(cat "$work/data/instance" 2>/dev/null) && [ -n "$instance" ] || return 0
+    cgroups=$(find /sys/fs/cgroup -depth -type d -path "*/shoal/$instance*" 2>/dev/null)
+    for cgroup in $cgroups; do
+        xargs -r kill -9 <"$cgroup/cgroup.procs"
+        [ -e "$cgroup/freezer.state" ] && echo THAWED >"$cgroup/freezer.state"
+    done
+    ip netns pids "$name" | xargs -r kill -9
+    for cgroup in $cgroups; do
+        rmdir "$cgroup" || { sleep 0.2; rmdir "$cgroup"; }
+    done
+    awk -v run="$run/" -v data="$work/data/" 'index($2 "/", run) == 1 || index($2 "/", data) == 1 { print $2 }' \
+        /proc/self/mounts | sort -r | xargs -r -n 1 umount -l
+}
+
 end_host() {
     shoal swarm leave --force >/dev/null 2>&1 || true
+    { shoal ps -aq | timeout 60 xargs -r "$program" -H "$DOCKER_HOST" rm -f; } >/dev/null 2>&1 || true
     for pid in $host_pids; do
         kill "$pid" 2>/dev/null || true
         wait "$pid" 2>/dev/null || true
     done
+    end_leftovers 2>/dev/null || true
     ip netns del "$name"
-    rm -rf "$run" "$work/data"
+    rm -rf --one-file-system "$run" "$work/data"
 }

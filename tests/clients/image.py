@@ -1,51 +1,127 @@
-"""Writes the images that the tests of clients run: a static busybox under the names that they use."""
+"""Makes the images that the tests of clients run: a static busybox under the names that they use.
 
+  image.py save FILE NAME:TAG...      one image with these names, as `docker save` writes it
+  image.py push URL                   the stand-ins for the public images that the tests pull
+"""
+
+import hashlib
 import io
 import json
-import hashlib
 import shutil
+import subprocess
 import sys
 import tarfile
+import urllib.parse
+import urllib.request
 
-NAMES = [
-    "alpine:3.10", "busybox:latest", "alpine:latest", "localhost:5000/fussybeaver/uhttpd:latest",
+# Folders, users and groups are those of the image that docker-run/ was recorded with.
+FOLDERS = "bin sbin usr usr/bin usr/sbin etc dev proc sys root var var/run home lib".split()
+PASSWD = (b"root:x:0:0:root:/root:/bin/sh\nnobody:x:65534:65534:nobody:/home:/bin/false\n"
+          b"user:x:1000:1000::/home:/bin/sh\n")
+GROUP = b"root:x:0:\nuser:x:1000:\nnogroup:x:65534:\n"
+PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+CREATED, CREATED_S = "2023-11-14T22:13:20Z", 1700000000
+OCI = "application/vnd.oci.image."
+
+HELLO = b"#!/bin/sh\necho\necho 'Hello from Docker!'\necho 'This image stands in for hello-world.'\n"
+UHTTPD = b"#!/bin/sh\nexec httpd -f -p 80 -h /tmp\n"
+# Names, configuration, further programs.
+STAND_INS = [
+    (["busybox:latest"], {"Cmd": ["sh"]}, {}),
+    (["alpine:3.10", "alpine:latest"], {"Cmd": ["/bin/sh"]}, {}),
+    (["hello-world:latest", "hello-world:linux"], {"Cmd": ["/hello"]}, {"hello": HELLO}),
+    (["fussybeaver/uhttpd:latest"], {"Cmd": ["/usr/sbin/run_uhttpd"]}, {"usr/sbin/run_uhttpd": UHTTPD}),
 ]
-COMMANDS = ["sh", "sleep", "true", "false", "echo", "cat", "ls", "top", "ps", "id", "env"]
 
 
-def add(archive, name, data, mode=0o644):
+def digest(data):
+    return "sha256:" + hashlib.sha256(data).hexdigest()
+
+
+def descriptor(kind, data):
+    return {"mediaType": OCI + kind, "size": len(data), "digest": digest(data)}
+
+
+def add(archive, name, data=b"", mode=0o644, kind=tarfile.REGTYPE, link=""):
     entry = tarfile.TarInfo(name)
-    entry.size, entry.mode = len(data), mode
+    entry.size, entry.mode, entry.type, entry.linkname = len(data), mode, kind, link
+    entry.mtime = CREATED_S
     archive.addfile(entry, io.BytesIO(data))
 
 
-def layer():
-    with open(shutil.which("busybox"), "rb") as program:
-        busybox = program.read()
+def layer(programs):
+    busybox = shutil.which("busybox")
+    commands = subprocess.run([busybox, "--list"], capture_output=True, text=True, check=True)
     data = io.BytesIO()
-    with tarfile.open(fileobj=data, mode="w") as archive:
-        add(archive, "bin/busybox", busybox, 0o755)
-        for command in COMMANDS:
-            link = tarfile.TarInfo("bin/" + command)
-            link.type, link.linkname = tarfile.SYMTYPE, "busybox"
-            archive.addfile(link)
-        add(archive, "etc/passwd", b"root:x:0:0:root:/root:/bin/sh\n")
+    with tarfile.open(fileobj=data, mode="w") as archive, open(busybox, "rb") as program:
+        for folder in FOLDERS:
+            add(archive, folder, mode=0o755, kind=tarfile.DIRTYPE)
+        add(archive, "tmp", mode=0o1777, kind=tarfile.DIRTYPE)
+        add(archive, "bin/busybox", program.read(), 0o755)
+        for command in commands.stdout.split():
+            if command != "busybox":
+                add(archive, "bin/" + command, mode=0o777, kind=tarfile.SYMTYPE, link="busybox")
+        add(archive, "etc/passwd", PASSWD)
+        add(archive, "etc/group", GROUP)
+        for name, text in programs.items():
+            add(archive, name, text, 0o755)
     return data.getvalue()
 
 
-def main(path):
-    content = layer()
+def image(settings, programs):
+    """Returns layer, configuration and manifest."""
+    content = layer(programs)
     config = json.dumps({
         "architecture": "amd64",
         "os": "linux",
-        "config": {"Env": ["PATH=/bin"], "Cmd": ["sh"]},
-        "rootfs": {"type": "layers", "diff_ids": ["sha256:" + hashlib.sha256(content).hexdigest()]},
+        "created": CREATED,
+        "config": {"Env": [PATH], **settings},
+        "rootfs": {"type": "layers", "diff_ids": [digest(content)]},
+        "history": [{"created": CREATED, "created_by": "busybox-static"}],
     }).encode()
-    manifest = [{"Config": "config.json", "RepoTags": NAMES, "Layers": ["layer.tar"]}]
+    manifest = json.dumps({
+        "schemaVersion": 2,
+        "mediaType": OCI + "manifest.v1+json",
+        "config": descriptor("config.v1+json", config),
+        "layers": [descriptor("layer.v1.tar", content)],
+    }).encode()
+    return content, config, manifest
+
+
+def save(path, *names):
+    content, config, manifest = image({"Cmd": ["sh"]}, {})
+
+    def place(blob):
+        return "blobs/" + digest(blob).replace(":", "/")
+
+    named = [{**descriptor("manifest.v1+json", manifest), "annotations": {"io.containerd.image.name": name}}
+             for name in names]
+    legacy = [{"Config": place(config), "RepoTags": names, "Layers": [place(content)]}]
     with tarfile.open(path, "w") as archive:
-        add(archive, "layer.tar", content)
-        add(archive, "config.json", config)
-        add(archive, "manifest.json", json.dumps(manifest).encode())
+        for blob in (content, config, manifest):
+            add(archive, place(blob), blob)
+        add(archive, "oci-layout", b'{"imageLayoutVersion":"1.0.0"}')
+        add(archive, "index.json", json.dumps({"schemaVersion": 2, "manifests": named}).encode())
+        add(archive, "manifest.json", json.dumps(legacy).encode())
 
 
-main(sys.argv[1])
+def send(method, url, data, kind="application/octet-stream"):
+    request = urllib.request.Request(url, data, {"Content-Type": kind}, method=method)
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=30) as answer:
+        return answer.headers
+
+
+def push(registry):
+    for names, settings, programs in STAND_INS:
+        content, config, manifest = image(settings, programs)
+        # A mirror is asked for the long name.
+        for name in names + ["library/" + name for name in names if "/" not in name]:
+            repository, tag = name.split(":")
+            base = f"{registry}/v2/{repository}"
+            for blob in (content, config):
+                place = urllib.parse.urljoin(registry, send("POST", base + "/blobs/uploads/", b"")["Location"])
+                send("PUT", f"{place}&digest={digest(blob)}", blob)
+            send("PUT", f"{base}/manifests/{tag}", manifest, OCI + "manifest.v1+json")
+
+
+{"save": save, "push": push}[sys.argv[1]](*sys.argv[2:])
