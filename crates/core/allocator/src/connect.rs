@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use base::Timestamp;
 use state::{ChangeSet, Snapshot};
-use types::{Attachment, ErrorCode, Family, Fault, Network};
+use types::{Attachment, Connection, ErrorCode, Family, Fault, Guest, Network};
 
 use crate::give::Allocations;
 use crate::network;
@@ -67,6 +67,35 @@ pub fn connect(
         attachment.set(address);
     }
     Ok(Connecting::With(attachment))
+}
+
+/// Fills in the addresses of a guest: those that it asks for, or has, or the next free ones.
+/// Returns a change when a network must become larger first; ask again after it.
+///
+/// # Errors
+/// As [`connect`]; and when a network does not exist.
+pub fn place_guest(
+    view: &Snapshot,
+    now: Timestamp,
+    guest: &mut Guest,
+) -> Result<Option<ChangeSet>, Fault> {
+    let known = view.guest(guest.id);
+    for Connection { attachment, .. } in &mut guest.connections {
+        let id = attachment.network;
+        let missing = || Fault::new(ErrorCode::NotFound, format!("network {id} not found"));
+        let network = view.network(id).ok_or_else(missing)?;
+        let held = known.and_then(|known| known.connection(id)).map(|one| one.attachment);
+        *attachment = match held {
+            // Each node gives out the addresses of such a network itself.
+            _ if network.spec.driver.is_of_nodes() => Attachment::bare(id),
+            Some(held) if held.grants(attachment) => held,
+            _ => match connect(view, now, network, &attachment.addresses().collect::<Vec<_>>())? {
+                Connecting::With(given) => given,
+                Connecting::After(atom) => return Ok(Some(atom)),
+            },
+        };
+    }
+    Ok(None)
 }
 
 fn larger(view: &Snapshot, network: &Network, family: Family) -> Result<Connecting, Fault> {

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use state::{Author, Change, ChangeSet, Ctx, Decider, Event, Plan, Snapshot};
 use types::{NetworkDriver, NetworkId, NodeId, Service, ServiceId};
 
-pub use connect::{Connecting, connect};
+pub use connect::{Connecting, connect, place_guest};
 
 /// Node numbers fit 24 bits: they become part of addresses.
 const NODE_NUMBER_MAX: u32 = (1 << 24) - 2;
@@ -79,6 +79,8 @@ impl Decider for Allocator {
                 dirty.extend(waiting_networks(view));
                 dirty.extend(waiting_services(view));
             }
+            // An address may have become free.
+            Event::Guest(_) => dirty.extend(waiting_services(view)),
             Event::Node(_) | Event::Data(_) => {}
         }
     }

@@ -70,6 +70,9 @@ impl NetworkMap {
         for task in view.tasks() {
             self.refresh_task(view, task.id);
         }
+        for guest in view.guests() {
+            self.refresh_task(view, guest.id);
+        }
     }
 
     /// Takes in what an event touched.
@@ -79,7 +82,7 @@ impl NetworkMap {
             Event::Network(id) => self.refresh_network(view, *id),
             Event::Service(id) => self.refresh_service(view, *id),
             Event::Node(id) => self.refresh_node(view, *id),
-            Event::Task { task, .. } => self.refresh_task(view, *task),
+            Event::Task { task, .. } | Event::Guest(task) => self.refresh_task(view, *task),
             Event::Cluster => self.refresh_cluster(view),
             Event::Data(_) => {}
         }
@@ -134,8 +137,8 @@ impl NetworkMap {
         if !changed {
             return;
         }
-        let tasks: Vec<TaskId> = view.tasks_on_node(node).map(|task| task.id).collect();
-        for task in tasks {
+        let tasks = view.tasks_on_node(node).map(|task| task.id);
+        for task in tasks.chain(view.guests_on_node(node).map(|guest| guest.id)) {
             self.refresh_task(view, task);
         }
     }
@@ -274,6 +277,7 @@ impl NetworkMap {
             return;
         }
         let tasks = view.tasks_on_node(id).map(|task| task.id);
+        let tasks = tasks.chain(view.guests_on_node(id).map(|guest| guest.id));
         let known: Vec<TaskId> = tasks.filter(|task| self.tasks.contains_key(task)).collect();
         known.into_iter().for_each(|task| self.refresh_task(view, task));
     }

@@ -446,6 +446,61 @@ fn a_connected_task_is_known_by_its_names_and_no_services() {
     assert!(world.knows("a").endpoints.contains_key(&(back, task)));
 }
 
+fn guest(number: u128, node: &str, name: &str, network: NetworkId, host: u8) -> Change {
+    let attachment = Attachment { network, v4: Some([10, 1, 9, host].into()), v6: None };
+    let connections = vec![Connection { attachment, aliases: vec!["store".into()] }];
+    let (node, names) = (node_id(node), vec![name.into()]);
+    Change::SetGuest(Box::new(types::Guest {
+        id: id(number),
+        node,
+        version: 0,
+        names,
+        connections,
+    }))
+}
+
+#[test]
+fn a_guest_is_told_of_renamed_and_gone_with_its_node() {
+    let mut world = World::new();
+    let network = world.make_network(1, false);
+    world.apply(Author::Allocator, guest(1, "a", "app", network, 1));
+    for name in ["db", "renamed"] {
+        world.apply(Author::Allocator, guest(2, "b", name, network, 2));
+        world.tell();
+        assert_eq!(world.knows("a").endpoints[&(network, id(2))].names, [name, "store"]);
+        state::verify(&world.view).unwrap();
+    }
+    assert!(world.knows("c").networks.is_empty());
+    world.apply(Author::Api, Change::RemoveNode(node_id("b")));
+    world.tell();
+    assert_eq!((world.knows("a").endpoints.len(), world.knows("a").peers.len()), (1, 0));
+    assert_eq!(world.view.holder(network, [10, 1, 9, 2].into()), None);
+    state::verify(&world.view).unwrap();
+}
+
+#[test]
+fn a_guest_keeps_its_id_address_and_network_until_its_node_is_lost() {
+    let mut world = World::new();
+    let (network, ingress) = (world.make_network(1, false), world.make_network(2, true));
+    world.apply(Author::Allocator, guest(1, "a", "app", network, 1));
+    for (author, change, why) in [
+        (Author::Allocator, guest(1, "b", "app", network, 2), "no standalone container of node"),
+        (Author::Allocator, guest(2, "b", "db", network, 1), "address 10.1.9.1"),
+        (Author::Allocator, guest(2, "b", "db", ingress, 2), "not manually attachable"),
+        (Author::Api, Change::RemoveNetwork(network), "in use by container app on node a"),
+    ] {
+        let stamp = Stamp { index: world.view.index() + 1, time: world.view.time() };
+        let refusal = world.view.apply(stamp, &ChangeSet::one(author, change), &mut Vec::new());
+        let fault = refusal.unwrap_err().to_fault();
+        assert!(fault.message.contains(why), "{fault}");
+    }
+    let status = types::NodeStatus { state: types::NodeState::Down, ..Default::default() };
+    world.apply(Author::Dispatch, Change::SetNodeStatus { id: node_id("a"), status });
+    world.apply(Author::Api, Change::RemoveNetwork(network));
+    assert_eq!(world.view.guests().count(), 0);
+    state::verify(&world.view).unwrap();
+}
+
 #[test]
 fn increments_lead_to_what_a_full_update_says() {
     for seed in 1..=40 {

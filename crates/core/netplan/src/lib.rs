@@ -32,7 +32,7 @@ pub use numbers::{
     link_v4, link_v6, mark_of, node_hardware, number_of, task_hardware, tunnel_v4,
 };
 pub use overlay::MAIN as MAIN_TABLE;
-pub use plan::{AskedBy, HostPortPlan, LocalContainer, LocalLink, Planner, Scope};
+pub use plan::{AskedBy, HostPortPlan, LinkOptions, LocalContainer, LocalLink, Planner, Scope};
 pub use state::{
     Changes, DesiredState, Edit, Elements, Hardware, LinkName, RouteKey, RouteTo, Surplus, Value,
 };

@@ -50,7 +50,7 @@ pub fn choose_subnets(spec: &NetworkSpec, around: &Surroundings<'_>) -> Result<V
                 Subnet::new(net, pool.range, pool.gateway)
             }
             None => {
-                let free = candidates(family, around.v6).find(|net| is_free(*net, around));
+                let free = candidates(spec, family, around.v6).find(|net| is_free(*net, around));
                 let net = free.ok_or_else(|| {
                     let message = format!("no {} subnet is free on this node", family.name());
                     Fault::new(ErrorCode::FailedPrecondition, message).hint("name one: --subnet")
@@ -87,17 +87,20 @@ fn is_free(net: IpNet, around: &Surroundings<'_>) -> bool {
         && !around.routes.iter().any(|(route, _)| nets_overlap(*route, net))
 }
 
-/// Docker's default pools.
-fn candidates(family: Family, v6: Ipv6Net) -> Box<dyn Iterator<Item = IpNet>> {
+/// Docker's default pools and a small one more, cut into 304 subnets of /20: a bridge has 1,023
+/// ports at most. The network `bridge` gets docker's subnet, which people have in their settings.
+fn candidates(spec: &NetworkSpec, family: Family, v6: Ipv6Net) -> Box<dyn Iterator<Item = IpNet>> {
     let v4 = |a, b, c, length| {
         let net = ipnet::Ipv4Net::new([a, b, c, 0].into(), length);
         net.ok().map(IpNet::V4)
     };
     match family {
         Family::V4 => {
-            let wide = (17..32).filter_map(move |second| v4(172, second, 0, 16));
-            let narrow = (0..16).filter_map(move |part| v4(192, 168, part * 16, 20));
-            Box::new(wide.chain(narrow))
+            let usual = v4(172, 17, 0, 16).filter(|_| spec.name == "bridge");
+            let pools = (18..32).map(|b| (172, b)).chain([(192, 168)]);
+            let pools = pools.chain((208..212).map(|b| (10, b)));
+            let cut = move |(a, b)| (0..16).filter_map(move |part| v4(a, b, part * 16, 20));
+            Box::new(usual.into_iter().chain(pools.flat_map(cut)))
         }
         Family::V6 => Box::new(v6.subnets(64).into_iter().flatten().take(V6_MAX).map(IpNet::V6)),
     }
@@ -198,16 +201,28 @@ mod tests {
         let mut first = LocalNetwork::predefined_bridge();
         assert_eq!(
             chosen(&bridge(""), &around(&[], &["172.16.0.0/15"])).unwrap(),
-            ["172.18.0.0/16 172.18.0.1"]
+            ["172.18.0.0/20 172.18.0.1"]
         );
         first.subnets = choose_subnets(&bridge(""), &around(&[], &[])).unwrap();
         let both = NetworkSpec { ipv6: true, ..bridge("") };
         assert_eq!(
-            chosen(&both, &around(&[&first], &["172.18.4.0/24", "172.19.0.9/32"])).unwrap(),
-            ["172.20.0.0/16 172.20.0.1", "fd00:1:2::/64 fd00:1:2::1"]
+            chosen(&both, &around(&[&first], &["172.18.4.0/24", "172.18.16.9/32"])).unwrap(),
+            ["172.18.32.0/20 172.18.32.1", "fd00:1:2::/64 fd00:1:2::1"]
         );
-        let full = chosen(&bridge(""), &around(&[], &["172.0.0.0/8", "192.168.0.0/16"]));
+        let full =
+            chosen(&bridge(""), &around(&[], &["172.0.0.0/8", "192.168.0.0/16", "10.0.0.0/8"]));
         assert!(full.unwrap_err().contains("no IPv4 subnet is free"));
+    }
+
+    #[test]
+    fn more_than_256_networks_fit_and_leave_the_default_bridge_its_subnet() {
+        let spec = NetworkSpec { name: "own".into(), ..bridge("") };
+        let mut around = around(&[], &["172.30.240.0/20", "192.168.1.0/24", "172.31.0.0/16"]);
+        for _ in 0..=256 {
+            let subnets = choose_subnets(&spec, &around).unwrap();
+            around.routes.push((subnets[0].net, String::new()));
+        }
+        assert_eq!(chosen(&bridge(""), &around).unwrap(), ["172.17.0.0/16 172.17.0.1"]);
     }
 
     #[test]

@@ -552,7 +552,7 @@ fn is_mesh(port: &PortPart) -> bool {
 
 /// Local ends of containers' links, with the mesh's first.
 pub(crate) fn mesh_end(container: &LocalContainer) -> Option<&LocalLink> {
-    container.links.iter().find(|end| end.network.is_none())
+    container.link(None)
 }
 
 fn up_net(address: IpAddr) -> IpNet {

@@ -43,6 +43,10 @@ pub struct LocalContainer {
     /// Domains and options that it was given for its `resolv.conf`.
     pub search: Vec<String>,
     pub dns_options: Vec<String>,
+    /// No task made it, so nothing that cleans up after tasks may touch it.
+    pub standalone: bool,
+    /// The network `host` or `none`, if it is on one of them; it has no links then.
+    pub linkless: Option<NetworkId>,
 }
 
 /// Origin of the request to connect a container to a network.
@@ -73,6 +77,29 @@ pub struct LocalLink {
     pub hardware: Hardware,
     /// Further names of the container, on this network of the node's.
     pub aliases: Vec<String>,
+    pub options: LinkOptions,
+}
+
+/// Settings that only the links of standalone containers have.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LinkOptions {
+    /// Name of the network, for a daemon that has not heard the managers yet.
+    pub network_name: String,
+    /// The link with the highest one has the default route.
+    pub gateway_priority: i64,
+    pub link_local: Vec<IpAddr>,
+    /// Names of other containers, each with an alias that only this container sees.
+    pub peer_aliases: Vec<(String, String)>,
+    /// Paths below `/proc/sys`, with `IFNAME` for the interface, and their values.
+    pub sysctls: Vec<(String, String)>,
+}
+
+impl LocalContainer {
+    /// Its link to a network; with `None`, to the mesh.
+    #[must_use]
+    pub fn link(&self, network: Option<NetworkId>) -> Option<&LocalLink> {
+        self.links.iter().find(|end| end.network == network)
+    }
 }
 
 /// A port of the node that leads to one container.
@@ -92,6 +119,10 @@ impl HostPortPlan {
 }
 
 impl LocalLink {
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<> {
+        addresses(self.v4, self.v6)
+    }
+
     /// Its address of the same family.
     pub(crate) fn towards(&self, address: IpAddr) -> Option<IpAddr> {
         match address {
@@ -225,9 +256,11 @@ impl Planner {
     /// Takes a container, or its new form.
     pub fn attach(&mut self, id: &str, container: LocalContainer) -> All {
         let mut all = All::new();
+        let mut ports = !container.host_ports.is_empty();
         if let Some(before) = self.containers.remove(id)
             && before != container
         {
+            ports |= !before.host_ports.is_empty();
             self.let_go(&before, &mut all);
         }
         for end in &container.links {
@@ -238,7 +271,7 @@ impl Planner {
             let changes = all.entry(Scope::Mesh).or_default();
             self.mesh.lead_host_port(port.protocol, port.published, to, changes);
         }
-        let ports = !container.host_ports.is_empty();
+        self.mirror(&container, true, &mut all);
         self.containers.insert(id.to_owned(), container);
         if ports {
             self.after_ports(&mut all);
@@ -276,6 +309,7 @@ impl Planner {
     }
 
     fn let_go(&mut self, container: &LocalContainer, all: &mut All) {
+        self.mirror(container, false, all);
         for end in &container.links {
             let inner = End { link: end.link.clone(), hardware: end.hardware };
             let (scope, fabric) = match end.network {

@@ -6,10 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::PortBinding;
+use types::{PortBinding, PortProtocol};
 
+use crate::keys::Key;
 use crate::mesh::{bindings_of, is_everywhere, mesh_end, mesh_ports};
-use crate::plan::{All, HostPortPlan, Planner, Scope};
+use crate::plan::{All, HostPortPlan, LocalContainer, LocalLink, Planner, Scope};
+use crate::set;
+use crate::state::Value;
 
 impl Planner {
     /// `true` if the port conflicts with one that the node has already, or with one of `besides`.
@@ -20,6 +23,35 @@ impl Planner {
         let besides: Vec<PortBinding> = besides.iter().flat_map(of).collect();
         let all = || self.host.bindings.iter().chain(&besides);
         of(port).iter().any(|wanted| all().any(|other| wanted.meets(other)))
+    }
+
+    /// Name of the service that publishes a port on this node, by the mesh or by a task of its own.
+    #[must_use]
+    pub fn service_on(&self, binding: &PortBinding) -> Option<&str> {
+        let mut services = self.ingress.iter().flat_map(|table| table.services.values());
+        let by_mesh = services.find(|service| {
+            service.ports.iter().any(|p| self.meets(binding, p.protocol, p.published, &p.host))
+        });
+        by_mesh.map(|service| service.name.as_str()).or_else(|| {
+            let task = self.container_on(binding).filter(|container| !container.standalone)?;
+            // The name of a task's container is SERVICE.SLOT.ID.
+            task.names.first()?.rsplitn(3, '.').last()
+        })
+    }
+
+    /// The container that has a port of this node for itself.
+    #[must_use]
+    pub fn container_on(&self, binding: &PortBinding) -> Option<&LocalContainer> {
+        self.containers.values().find(|container| {
+            container
+                .host_ports
+                .iter()
+                .any(|p| self.meets(binding, p.protocol, p.published, &p.host))
+        })
+    }
+
+    fn meets(&self, binding: &PortBinding, protocol: PortProtocol, port: u16, host: &str) -> bool {
+        bindings_of(protocol, port, host, &self.node_addresses).iter().any(|one| one.meets(binding))
     }
 
     /// Ports that the mesh would publish, were they not a container's of this node already. Which
@@ -40,6 +72,24 @@ impl Planner {
             .collect();
         let meets = |single: &PortBinding| published.iter().any(|other| single.meets(other));
         singles.into_iter().filter(meets).collect()
+    }
+
+    /// A container that calls its own published port comes from its address on a bridge. The mesh
+    /// has to hide that address, or the container would drop the packet as forged.
+    pub(crate) fn mirror(&mut self, container: &LocalContainer, present: bool, all: &mut All) {
+        let Some(mesh) = mesh_end(container).filter(|_| container.standalone) else { return };
+        let wanted = &mut self.mesh.fabric.wanted;
+        let edits = &mut all.entry(Scope::Mesh).or_default().edits;
+        let ends = container.links.iter().filter(|end| end.network.is_some());
+        for from in ends.flat_map(LocalLink::addresses) {
+            let Some(to) = mesh.towards(from) else { continue };
+            let set = if from.is_ipv4() { set::SELF4 } else { set::SELF6 };
+            let key = Key::new().address(from).address(to).done();
+            match present {
+                true => wanted.put(set, key, Value::Member, edits),
+                false => wanted.delete(set, key, edits),
+            }
+        }
     }
 
     /// Updates the state that depends on the ports and addresses of all containers and services.

@@ -386,6 +386,7 @@ impl Snapshot {
     ) -> Result<(), Refusal> {
         let node = self.nodes.remove(&id).ok_or_else(|| missing("node", &id))?;
         self.net.reindex_node(id, None);
+        self.remove_guests_of(stamp, id, events);
         self.reindex_keys(Some(&node), None);
         let past: Vec<NodeId> = self
             .removed

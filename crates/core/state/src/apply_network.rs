@@ -42,6 +42,7 @@ impl Snapshot {
             Change::ConnectTask { task, connection } => {
                 self.connect_task(stamp, *task, connection, events)
             }
+            Change::SetGuest(guest) => self.set_guest(stamp, guest, events),
             Change::DisconnectTask { task, network } => {
                 self.disconnect_task(stamp, *task, *network, events)
             }
@@ -136,6 +137,7 @@ impl Snapshot {
         if let Some(task) = self.tasks_on_network(id).find(|task| !self.is_left_behind(task)) {
             return Err(conflict("", self.in_use_by(name, id, task)));
         }
+        self.evict_guests(stamp, &network, events)?;
         let left: Vec<TaskId> = self.tasks_on_network(id).map(|task| task.id).collect();
         for task in left {
             self.with_task(stamp, task, events, |task| {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use types::{
-    Balance, Cluster, ClusterSpec, Connection, DataId, DataKind, DataSpec, Endpoint, JobRun,
+    Balance, Cluster, ClusterSpec, Connection, DataId, DataKind, DataSpec, Endpoint, Guest, JobRun,
     ManagerStatus, NetworkId, NetworkSpec, Node, NodeDescription, NodeId, NodeRole, NodeSpec,
     NodeStatus, Reason, ServiceId, ServiceSpec, SlotKey, Subnet, Succession, Tally, TaskId,
     TaskNetwork, TaskState, TaskStatus, UpdateStatus,
@@ -173,6 +173,8 @@ pub enum Change {
         spec: Arc<DataSpec>,
     },
     RemoveData(DataId),
+    /// Replaces the record of a guest; one without connections is removed. From level 3 on.
+    SetGuest(Box<Guest>),
     /// It is not any more on a network that it was connected to.
     DisconnectTask {
         task: TaskId,
@@ -249,6 +251,7 @@ impl Author {
             | Change::SetEndpoint { .. }
             | Change::AttachTasks(_)
             | Change::ConnectTask { .. }
+            | Change::SetGuest(_)
             | Change::DisconnectTask { .. } => self == Self::Allocator,
             Change::RollBack { .. } | Change::SetBalance { .. } => {
                 matches!(self, Self::Api | Self::Orchestrator)

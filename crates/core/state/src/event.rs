@@ -14,6 +14,8 @@ pub enum Event {
     Network(NetworkId),
     /// A secret or config.
     Data(DataId),
+    /// A standalone container on networks of the cluster.
+    Guest(TaskId),
     /// A task, with its service and its node (for a removed one: as they were).
     Task {
         task: TaskId,

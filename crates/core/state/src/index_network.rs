@@ -4,9 +4,13 @@
 //! Invariant: `reindex…(old, new)` leaves exactly what a fresh derivation from the tables would.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use base::Timestamp;
-use types::{Attachment, ConditionCode, NetworkId, Node, NodeId, Service, Task, TaskState, limits};
+use types::{
+    Attachment, ConditionCode, Guest, NetworkId, Node, NodeId, Service, Task, TaskId, TaskState,
+    limits,
+};
 
 use crate::networks::Networks;
 use crate::{Holder, Resting};
@@ -14,8 +18,7 @@ use crate::{Holder, Resting};
 impl Networks {
     /// Takes what `old` wants and holds out of every index and puts that of `new` in.
     pub(crate) fn reindex_service(&mut self, old: Option<&Service>, new: Option<&Service>) {
-        let same_spec =
-            matches!((old, new), (Some(a), Some(b)) if std::sync::Arc::ptr_eq(&a.spec, &b.spec));
+        let same_spec = matches!((old, new), (Some(a), Some(b)) if Arc::ptr_eq(&a.spec, &b.spec));
         if let Some(service) = old {
             if !same_spec {
                 self.wanted(service, false);
@@ -98,18 +101,40 @@ impl Networks {
     }
 
     fn take_part(&mut self, task: &Task, add: bool) {
-        for one in task.held() {
+        self.index_attachments(task.id, task.node, task.held(), add);
+    }
+
+    fn index_attachments<'a>(
+        &mut self,
+        id: TaskId,
+        node: Option<NodeId>,
+        held: impl Iterator<Item = &'a Attachment>,
+        add: bool,
+    ) {
+        for one in held {
             for (network, address) in addresses_of(one) {
-                self.hold(network, address, Holder::Task(task.id), add);
+                self.hold(network, address, Holder::Task(id), add);
             }
             let fresh = match add {
-                true => self.attached.insert((one.network, task.id)).is_none(),
-                false => self.attached.remove(&(one.network, task.id)).is_some(),
+                true => self.attached.insert((one.network, id)).is_none(),
+                false => self.attached.remove(&(one.network, id)).is_some(),
             };
-            if let (Some(node), true) = (task.node, fresh) {
+            if let (Some(node), true) = (node, fresh) {
                 self.count_present(one.network, node, add);
             }
         }
+    }
+
+    /// Adds a guest to the table and to every index, or removes it.
+    pub(crate) fn index_guest(&mut self, guest: &Arc<Guest>, add: bool) {
+        if add {
+            self.guests.insert(guest.id, Arc::clone(guest));
+            self.guests_by_node.insert((guest.node, guest.id));
+        } else {
+            self.guests.remove(&guest.id);
+            self.guests_by_node.remove(&(guest.node, guest.id));
+        }
+        self.index_attachments(guest.id, Some(guest.node), guest.held(), add);
     }
 
     fn count_present(&mut self, network: NetworkId, node: NodeId, add: bool) {

@@ -14,6 +14,7 @@ mod apply_service;
 mod change;
 mod decide;
 mod event;
+mod guests;
 mod index;
 mod index_network;
 mod member;

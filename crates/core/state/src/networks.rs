@@ -11,7 +11,8 @@ use std::sync::Arc;
 use base::{Millis, Timestamp};
 use imbl::{OrdMap, OrdSet};
 use types::{
-    Network, NetworkId, NodeId, PortProtocol, PublishMode, Service, ServiceId, Task, TaskId, limits,
+    Guest, Network, NetworkId, NodeId, PortProtocol, PublishMode, Service, ServiceId, Task, TaskId,
+    limits,
 };
 
 use crate::Snapshot;
@@ -23,6 +24,7 @@ const BEHIND_RETRY_PERIOD: Millis = Millis::from_secs(5);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Holder {
     Service(ServiceId),
+    /// A task or a guest.
     Task(TaskId),
 }
 
@@ -49,8 +51,11 @@ pub(crate) struct Networks {
     pub(crate) held: OrdMap<(NetworkId, IpAddr), Holder>,
     /// Fixed addresses that the specs of services ask for, held or not.
     pub(crate) fixed: OrdMap<(NetworkId, IpAddr), ServiceId>,
+    /// Tasks and guests.
     pub(crate) attached: OrdSet<(NetworkId, TaskId)>,
-    /// How many attached tasks a node has.
+    pub(crate) guests: OrdMap<TaskId, Arc<Guest>>,
+    pub(crate) guests_by_node: OrdSet<(NodeId, TaskId)>,
+    /// How many attached tasks and guests a node has.
     pub(crate) present: OrdMap<(NetworkId, NodeId), u32>,
     pub(crate) users: OrdSet<(NetworkId, ServiceId)>,
     /// Ports that the specs of services ask for.
@@ -150,11 +155,12 @@ impl Snapshot {
         self.net.present.range(range).map(|((_, node), count)| (*node, *count))
     }
 
-    /// A service or a task needs the network.
+    /// A service, a task or a guest needs the network.
     #[must_use]
     pub fn is_network_used(&self, network: NetworkId) -> bool {
         self.services_on_network(network).next().is_some()
             || self.tasks_on_network(network).next().is_some()
+            || self.guests_on_network(network).next().is_some()
     }
 
     /// The service that was given a port of the mesh.

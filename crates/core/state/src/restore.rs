@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use types::{
-    Cluster, DataFile, Network, NetworkId, Node, NodeId, Revision, Service, ServiceId, SlotKey,
-    Tally, Task, TaskId,
+    Cluster, DataFile, Guest, Network, NetworkId, Node, NodeId, Revision, Service, ServiceId,
+    SlotKey, Tally, Task, TaskId,
 };
 
 use crate::apply_encryption::{encryption, is_of_generation};
@@ -20,6 +20,7 @@ use crate::{Holder, Resting, Snapshot};
 pub struct Restore {
     state: Snapshot,
     tasks: Vec<Task>,
+    guests: Vec<Guest>,
 }
 
 /// The records do not fit together: the snapshot is damaged, take another one.
@@ -52,7 +53,7 @@ pub enum RestoreError {
 impl Restore {
     #[must_use]
     pub fn new(index: u64, time: Timestamp) -> Self {
-        Self { state: Snapshot { index, time, ..Snapshot::default() }, tasks: Vec::new() }
+        Self { state: Snapshot { index, time, ..Snapshot::default() }, ..Self::default() }
     }
 
     pub fn cluster(&mut self, cluster: Cluster) {
@@ -74,6 +75,10 @@ impl Restore {
 
     pub fn task(&mut self, task: Task) {
         self.tasks.push(task);
+    }
+
+    pub fn guest(&mut self, guest: Guest) {
+        self.guests.push(guest);
     }
 
     pub fn tally(&mut self, service: ServiceId, slot: SlotKey, tally: Tally) {
@@ -103,6 +108,7 @@ impl Restore {
         self.finish_networks()?;
         self.finish_services()?;
         self.finish_tasks()?;
+        self.finish_guests()?;
         Ok(self.state)
     }
 
@@ -186,6 +192,17 @@ impl Restore {
             if let Some(twice) = self.state.tasks.insert(task.id, Arc::new(task)) {
                 return Err(RestoreError::TaskTwice { task: twice.id });
             }
+        }
+        Ok(())
+    }
+
+    fn finish_guests(&mut self) -> Result<(), RestoreError> {
+        for guest in std::mem::take(&mut self.guests) {
+            if self.state.guest(guest.id).is_some() || self.state.task(guest.id).is_some() {
+                return Err(RestoreError::TaskTwice { task: guest.id });
+            }
+            self.check_free(guest.held(), Holder::Task(guest.id))?;
+            self.state.net.index_guest(&Arc::new(guest), true);
         }
         Ok(())
     }

@@ -19,6 +19,7 @@ pub fn verify(view: &Snapshot) -> Result<(), String> {
         restore.tally(*service, *slot, (**tally).clone());
     }
     view.net.networks.values().for_each(|network| restore.network((**network).clone()));
+    view.guests().for_each(|guest| restore.guest((**guest).clone()));
     view.net.resting.iter().for_each(|(what, until)| restore.resting(*what, *until));
     view.data.values().for_each(|object| restore.data((**object).clone()));
     view.removed.iter().for_each(|(id, until)| restore.removed(*id, *until));

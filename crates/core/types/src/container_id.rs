@@ -5,7 +5,7 @@
 
 use base::Id;
 
-use crate::TaskId;
+use crate::{NetworkId, TaskId};
 
 /// The id of a task's container.
 #[must_use]
@@ -17,6 +17,16 @@ pub fn container_id(task: TaskId) -> String {
 #[must_use]
 pub fn container_id_of(name: &str) -> String {
     name.parse().map_or_else(|_| name.to_owned(), container_id)
+}
+
+/// The id of a container's endpoint on a network, by a node's own name for the container.
+#[must_use]
+pub fn endpoint_id(name: &str, network: NetworkId) -> String {
+    // An odd factor loses nothing, and makes the short form differ from the container's.
+    const FACTOR: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
+    let container = name.parse::<TaskId>().map_or(0, |task| task.0.as_u128());
+    let first = (container ^ network.0.as_u128()).wrapping_mul(FACTOR);
+    format!("{first:032x}{:032x}", container.wrapping_mul(FACTOR))
 }
 
 /// The task whose container has this id, or one that begins so.

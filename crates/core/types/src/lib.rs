@@ -18,6 +18,7 @@ mod duration;
 mod encryption;
 mod fault;
 mod generic;
+mod guest;
 mod ids;
 mod image_name;
 mod json;
@@ -51,7 +52,7 @@ pub use container::{
     ImageOptions, Mount, MountKind, Privileges, Secret, Selinux, TmpfsOptions, Ulimit,
     VolumeDriver, VolumeOptions,
 };
-pub use container_id::{container_id, container_id_of, task_of_container};
+pub use container_id::{container_id, container_id_of, endpoint_id, task_of_container};
 pub use data::{DataContent, DataFile, DataKind, DataSpec};
 pub use device::DeviceRequest;
 pub use duration::{parse_decimal, parse_duration};
@@ -61,6 +62,7 @@ pub use encryption::{
 };
 pub use fault::{ErrorCode, Fault};
 pub use generic::GenericResources;
+pub use guest::{Guest, is_servable_name};
 pub use ids::{ClusterId, DataId, NetworkId, NodeId, ServiceId, TaskId};
 pub use image_name::ImageName;
 pub use local_network::{LocalNetwork, local_option};

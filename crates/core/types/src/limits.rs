@@ -85,6 +85,10 @@ pub const NETWORKS_MAX: usize = 10_000;
 pub const LOCAL_NETWORKS_MAX: usize = 1_000;
 /// Networks that one container is on, those connected later included.
 pub const NETWORKS_PER_CONTAINER_MAX: usize = 128;
+/// Standalone containers of one node on networks of the cluster: as many as it has addresses for.
+pub const GUESTS_PER_NODE_MAX: usize = 4_096;
+/// Names and aliases of a standalone container on all of its networks: every peer is told them.
+pub const NAMES_PER_CONTAINER_MAX: usize = 1_024;
 /// Networks of one service: as many interfaces as a container can sensibly have.
 pub const NETWORKS_PER_SERVICE_MAX: usize = 64;
 /// Ports of one service; a range counts each of its ports.

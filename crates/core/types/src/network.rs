@@ -327,6 +327,13 @@ pub struct Attachment {
 }
 
 impl Attachment {
+    /// `true` if it is on the network of `asked` and has every address that `asked` names.
+    #[must_use]
+    pub fn grants(&self, asked: &Self) -> bool {
+        self.network == asked.network
+            && asked.addresses().all(|address| self.addresses().any(|own| own == address))
+    }
+
     /// Without an address: nothing is given out on the predefined networks.
     #[must_use]
     pub const fn bare(network: NetworkId) -> Self {

@@ -4,6 +4,7 @@
 //! Does not know: how a rule reaches the kernel.
 //! Invariant: a rule of somebody else is never changed or removed.
 
+mod bypass;
 pub(crate) mod egress;
 pub(crate) mod foreign;
 pub(crate) mod legacy;

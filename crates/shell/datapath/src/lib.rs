@@ -24,11 +24,13 @@ mod namespace;
 mod node;
 mod own;
 mod probe;
+mod standalone;
 mod tunnel;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -46,6 +48,7 @@ use crate::gate::Gate;
 pub use crate::kernel::needs::lacking;
 pub use crate::names::{CANDIDATES, is_own_link};
 use crate::names::{Names, check_id};
+pub use crate::namespace::container::{chosen_ports, extra_hosts};
 use crate::namespace::persistent::Namespaces;
 use crate::namespace::resolver::Resolvers;
 use crate::namespace::spare::Spares;
@@ -53,11 +56,12 @@ use crate::node::Node;
 pub use crate::own::Joining;
 pub use crate::probe::paths::Silence;
 use crate::probe::paths::{Paths, set_if_other};
+pub use crate::standalone::{PortRequest, Standalone};
 pub use crate::tunnel::encryption::{
     EncryptionMode, EncryptionObservation, EncryptionStatus, PeerObservation, PeerStatus, Rotation,
     Tunnel, TunnelKey, TunnelObservation, TunnelPeer, TunnelStatus, TunnelTo,
 };
-pub use netplan::{AskedBy, LocalContainer, LocalLink};
+pub use netplan::{AskedBy, LinkOptions, LocalContainer, LocalLink};
 
 /// Options that the data path is opened with.
 #[derive(Clone, Debug)]
@@ -87,6 +91,12 @@ struct Inner {
     node: Mutex<Node>,
     containers: Namespaces,
     resolvers: Resolvers,
+    /// The containers after the last change: readers need not wait for the kernel.
+    attached: Mutex<BTreeMap<String, LocalContainer>>,
+    /// The host's namespace.
+    namespace: OwnedFd,
+    resolver_port: u16,
+    host_gateway: Ipv4Addr,
     subnet: Ipv4Net,
     looks: Looks,
     reservations: watch::Sender<BTreeSet<PortBinding>>,
@@ -104,12 +114,13 @@ impl DataPath {
             .map_err(|error| failed("find the network namespace", &chain(&error)))?;
         let NetworkOptions { run_dir, instance_id, subnet, address, encryption, resolver_port } =
             options;
-        let node = blocking("prepare the network", move || {
+        let (node, namespace) = blocking("prepare the network", move || {
             let spares = Spares::start(namespace.try_clone()?, resolver_port)?;
             let names = Names::of(&instance_id)?;
-            let mut node = Node::open(namespace, &run_dir, names, subnet, address, spares)?;
+            let mut node =
+                Node::open(namespace.try_clone()?, &run_dir, names, subnet, address, spares)?;
             node.encryption.mode = encryption;
-            Ok(node)
+            Ok((node, namespace))
         })
         .await?;
         let subnet = node.links.v4;
@@ -118,6 +129,10 @@ impl DataPath {
             gate: Gate::default(),
             containers: node.containers.clone(),
             resolvers: node.resolvers.clone(),
+            attached: Mutex::new(node.planner.containers().clone()),
+            namespace,
+            resolver_port,
+            host_gateway: node.links.host_v4(),
             node: Mutex::new(node),
             subnet,
             looks: Looks::default(),
@@ -134,6 +149,12 @@ impl DataPath {
     #[must_use]
     pub fn subnet(&self) -> Ipv4Net {
         self.inner.subnet
+    }
+
+    /// The address of the host that `host-gateway` stands for.
+    #[must_use]
+    pub fn host_gateway(&self) -> Ipv4Addr {
+        self.inner.host_gateway
     }
 
     /// Ports of the node that its own programs must be kept from.
@@ -341,6 +362,12 @@ impl Inner {
     fn carry_out<T>(&self, work: impl FnOnce(&mut Node) -> io::Result<T>) -> io::Result<T> {
         let mut node = self.node();
         let result = work(&mut node);
+        for id in node.records.take_changed() {
+            match node.planner.containers().get(&id) {
+                Some(container) => self.attached().insert(id, container.clone()),
+                None => self.attached().remove(&id),
+            };
+        }
         if let Some(peers) = node.take_peers() {
             self.paths.peers.send_replace(peers);
         }
@@ -355,6 +382,10 @@ impl Inner {
             other
         });
         result
+    }
+
+    fn attached(&self) -> MutexGuard<'_, BTreeMap<String, LocalContainer>> {
+        self.attached.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn node(&self) -> MutexGuard<'_, Node> {

@@ -5,6 +5,8 @@
 //! Does not know: who keeps the list of such networks, names.
 //! Invariant: a link of the host that we did not make is used, and never removed.
 
+mod addresses;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
@@ -15,9 +17,7 @@ use netplan::{
     Bridge, GATEWAY_HARDWARE, Hardware, LocalContainer, LocalLink, Scope, Surroundings,
     task_hardware,
 };
-use types::{
-    ErrorCode, Family, Fault, LocalNetwork, NetworkDriver, NetworkId, NetworkSpec, Subnet,
-};
+use types::{ErrorCode, Fault, LocalNetwork, NetworkDriver, NetworkId, NetworkSpec, Subnet};
 
 use crate::kernel::devices::{self, Device, Part};
 use crate::kernel::route::{self, ABSENT, Link, V4, V6};
@@ -25,6 +25,12 @@ use crate::namespace::container::Interface;
 use crate::namespace::pair::{PairEnd, add_pair};
 use crate::namespace::space::{Kind, Space};
 use crate::node::Node;
+
+/// The host's links and their addresses at one moment.
+struct HostLinks {
+    links: Vec<Link>,
+    addresses: Vec<(u32, IpNet)>,
+}
 
 impl Node {
     /// Subnets for a new network, which keep clear of everything on this node.
@@ -69,12 +75,12 @@ impl Node {
         if self.local.get(&network.id) == Some(network) {
             return Ok(Ok(()));
         }
-        let links = self.host.learn_links()?;
-        if let Err(fault) = self.check_local(network, &links) {
+        let host = self.look_at_host()?;
+        if let Err(fault) = self.check_local(network, &host.links) {
             return Ok(Err(fault));
         }
         self.local.insert(network.id, network.clone());
-        let made = match self.ensure_local(network, &links) {
+        let made = match self.ensure_local(network, &host) {
             Ok(_) if network.spec.driver == NetworkDriver::Bridge => self.tell_bridges().map(Ok),
             Ok(_) => self.try_part(network),
             Err(error) => Err(error),
@@ -103,16 +109,21 @@ impl Node {
     pub(crate) fn remove_local(&mut self, id: NetworkId) -> io::Result<Result<(), Fault>> {
         let Some(network) = self.local.get(&id).cloned() else { return Ok(Ok(())) };
         let on = |end: &LocalLink| end.network == Some(id);
-        let users: Vec<&str> = self
+        let users: Vec<String> = self
             .planner
             .containers()
             .iter()
             .filter(|(_, container)| container.links.iter().any(on))
-            .map(|(id, container)| container.names.first().map_or(id.as_str(), String::as_str))
+            .map(|(user, container)| {
+                let name = container.names.first().unwrap_or(user);
+                format!("name:{name:?} id:\"{:.12}\"", types::endpoint_id(user, id))
+            })
             .collect();
         if !users.is_empty() {
             let (name, users) = (&network.spec.name, users.join(", "));
-            let message = format!("network {name} has active endpoints: {users}");
+            let message = format!(
+                "error while removing network: network {name} has active endpoints ({users})"
+            );
             return Ok(Err(Fault::new(ErrorCode::Conflict, message)
                 .hint("disconnect them first: shoal network disconnect")));
         }
@@ -186,17 +197,15 @@ impl Node {
             return count;
         }
         let all: Vec<LocalNetwork> = self.local.values().cloned().collect();
+        // One look serves all networks, until one of them had to be mended.
+        let mut seen = None;
         for network in all {
-            let links = match self.host.learn_links() {
-                Ok(links) => links,
-                Err(error) => {
-                    tracing::warn!(%error, "the host's links are not known");
-                    return count;
-                }
-            };
-            let mended = self
-                .ensure_local(&network, &links)
-                .and_then(|made| Ok(usize::from(made) + self.plug_all(&network, &links)?));
+            let mended = seen.take().map_or_else(|| self.look_at_host(), Ok).and_then(|host| {
+                let made = self.ensure_local(&network, &host)?;
+                let differing = usize::from(made) + self.plug_all(&network, &host.links)?;
+                seen = (differing == 0).then_some(host);
+                Ok(differing)
+            });
             match mended {
                 Ok(differing) => count += differing,
                 Err(error) => {
@@ -208,8 +217,13 @@ impl Node {
         count
     }
 
+    fn look_at_host(&mut self) -> io::Result<HostLinks> {
+        Ok(HostLinks { links: self.host.learn_links()?, addresses: self.host.route.addresses()? })
+    }
+
     /// Makes what a network stands on, if it is missing; answers whether something differed.
-    fn ensure_local(&mut self, network: &LocalNetwork, links: &[Link]) -> io::Result<bool> {
+    fn ensure_local(&mut self, network: &LocalNetwork, host: &HostLinks) -> io::Result<bool> {
+        let HostLinks { links, addresses } = host;
         let name = self.local_device(network);
         let there = links.iter().find(|link| link.name == name);
         if network.spec.driver != NetworkDriver::Bridge {
@@ -230,10 +244,9 @@ impl Node {
             let all = vec![route::quiet(index, false), route::dress(index, &self.names.alias, mtu)];
             self.host.route.batch(all, &[])?;
         }
-        let has = self.host.route.addresses()?;
         for subnet in &network.subnets {
             let Ok(net) = IpNet::new(subnet.gateway, subnet.net.prefix_len()) else { continue };
-            if !has.contains(&(index, net)) {
+            if !addresses.contains(&(index, net)) {
                 differs = true;
                 self.host.route.request(route::add_connected_address(index, net))?;
             }
@@ -344,53 +357,6 @@ impl Node {
         self.local.get(&end.network?).cloned()
     }
 
-    /// Fills in the addresses of a container's end: those asked for, or that it has, or free ones.
-    pub(crate) fn place_locally(
-        &self,
-        network: &LocalNetwork,
-        end: &mut LocalLink,
-        known: Option<&LocalLink>,
-    ) -> io::Result<()> {
-        let mut taken = BTreeSet::new();
-        for link in self.planner.containers().values().flat_map(|container| &container.links) {
-            if link.network == Some(network.id) {
-                taken.extend(link.v4.map(IpAddr::V4).into_iter().chain(link.v6.map(IpAddr::V6)));
-            }
-        }
-        for family in Family::ALL.into_iter().filter(|family| network.subnet(*family).is_some()) {
-            let (asked, kept) = match family {
-                Family::V4 => (end.v4.map(IpAddr::V4), known.and_then(|k| k.v4).map(IpAddr::V4)),
-                Family::V6 => (end.v6.map(IpAddr::V6), known.and_then(|k| k.v6).map(IpAddr::V6)),
-            };
-            let address = match (asked, kept) {
-                (Some(asked), kept) if kept == Some(asked) => asked,
-                (Some(asked), _) if taken.contains(&asked) => {
-                    return Err(io::Error::other(format!("Address already in use: {asked}")));
-                }
-                (Some(asked), _) => asked,
-                (None, Some(kept)) if network.may_hold(kept) => kept,
-                (None, _) => {
-                    let free = network.free(family, |address| taken.contains(&address));
-                    free.ok_or_else(|| {
-                        let (name, family) = (&network.spec.name, family.name());
-                        io::Error::other(format!(
-                            "network {name} has no free {family} address left"
-                        ))
-                    })?
-                }
-            };
-            match address {
-                IpAddr::V4(v4) => end.v4 = Some(v4),
-                IpAddr::V6(v6) => end.v6 = Some(v6),
-            }
-        }
-        end.hardware = match devices::has_own_hardware(network) {
-            true => task_hardware(end.v4, end.v6),
-            false => [0; 6],
-        };
-        Ok(())
-    }
-
     /// Lays one container's link to a network of the node's own, unless it is there.
     pub(crate) fn lay_locally(
         &mut self,
@@ -412,11 +378,17 @@ impl Node {
         } else if let Some(far) = far {
             inside.route.batch(vec![route::delete_link(far.index)], ABSENT)?;
         }
+        for link in self.departed.take_over(end) {
+            // Its container is gone, but it answers for the address until it is deleted.
+            self.host
+                .route
+                .batch(vec![route::delete_link(0).text(libc::IFLA_IFNAME, &link)], ABSENT)?;
+        }
         let device = self.local_device(network);
         let mut stands_on = self.host.index_of(&device)?;
         if stands_on.is_none() {
-            let links = self.host.learn_links()?;
-            self.ensure_local(network, &links)?;
+            let host = self.look_at_host()?;
+            self.ensure_local(network, &host)?;
             stands_on = self.host.index_of(&device)?;
         }
         let Some(stands_on) = stands_on else {
@@ -441,6 +413,12 @@ impl Node {
         let Some(port) = self.host.index_of(&end.link)? else {
             return Err(io::Error::other(format!("{} vanished", end.link)));
         };
+        if end.v6.is_none() {
+            // A link-local address would be announced to every other container on the bridge.
+            inside
+                .route
+                .request(route::quiet(0, false).text(libc::IFLA_IFNAME, &interface.name))?;
+        }
         let alias = self.names.alias_of(id);
         self.host.route.batch(vec![route::quiet(port, false)], &[])?;
         self.plug(network, port, stands_on)?;

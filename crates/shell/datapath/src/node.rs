@@ -28,6 +28,7 @@ use crate::namespace::record::Records;
 use crate::namespace::resolver::Resolvers;
 use crate::namespace::space::{Kind, Space};
 use crate::namespace::spare::Spares;
+use crate::standalone::Departed;
 use crate::tunnel::interface::Encryption;
 
 /// See the module.
@@ -58,6 +59,7 @@ pub(crate) struct Node {
     peers: Peers,
     pub(crate) encryption: Encryption,
     pub(crate) spares: Spares,
+    pub(crate) departed: Departed,
 }
 
 /// State of the host, apart from links and tables of ours.
@@ -134,6 +136,7 @@ impl Node {
             peers: Peers { all: AllPeers::new(), changed: false, token: first_token() },
             encryption: Encryption::default(),
             spares,
+            departed: Departed::default(),
         };
         node.recall()?;
         node.repair_scope(Scope::Mesh)?;
@@ -448,14 +451,15 @@ impl Node {
         self.carry_out(changes, &BTreeSet::new())
     }
 
-    /// The containers; those whose namespace is gone are forgotten on the way.
+    /// The containers of tasks; those whose namespace is gone are forgotten on the way.
     pub(crate) fn observe(&mut self) -> io::Result<Vec<String>> {
-        let there = self.containers.list()?;
+        let mut there = self.containers.list()?;
+        there.retain(|id| !self.is_standalone(id));
         let gone: Vec<String> = self
             .planner
             .containers()
             .keys()
-            .filter(|id| there.binary_search(id).is_err())
+            .filter(|id| !self.is_standalone(id) && there.binary_search(id).is_err())
             .cloned()
             .collect();
         for id in gone {

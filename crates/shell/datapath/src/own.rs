@@ -79,15 +79,17 @@ impl DataPath {
     /// The containers of this node as they are connected.
     #[must_use]
     pub fn containers(&self) -> Vec<(String, LocalContainer)> {
-        let node = self.inner.node();
-        let all = node.planner.containers().iter();
-        all.map(|(id, container)| (id.clone(), container.clone())).collect()
+        self.inner
+            .attached()
+            .iter()
+            .map(|(id, container)| (id.clone(), container.clone()))
+            .collect()
     }
 
     /// One of them.
     #[must_use]
     pub fn container(&self, id: &str) -> Option<LocalContainer> {
-        self.inner.node().planner.containers().get(id).cloned()
+        self.inner.attached().get(id).cloned()
     }
 
     /// Where a container's network namespace is.
@@ -109,7 +111,7 @@ impl DataPath {
         node.planner.networks().chain(node.planner.ingress()).cloned().collect()
     }
 
-    async fn fallibly<T: Send + 'static>(
+    pub(crate) async fn fallibly<T: Send + 'static>(
         &self,
         step: &'static str,
         work: impl FnOnce(&mut Node) -> io::Result<Result<T, Fault>> + Send + 'static,
@@ -204,7 +206,7 @@ impl Node {
         Ok(())
     }
 
-    fn holder(&self, network: NetworkId, address: IpAddr) -> Option<String> {
+    pub(crate) fn holder(&self, network: NetworkId, address: IpAddr) -> Option<String> {
         let (id, container) = self.planner.containers().iter().find(|(_, container)| {
             container.links.iter().any(|end| {
                 let own = end.v4.map(IpAddr::V4).into_iter().chain(end.v6.map(IpAddr::V6));
@@ -245,7 +247,7 @@ impl Node {
     }
 
     /// From one form of a container to another that differs in what it was connected to.
-    fn turn(
+    pub(crate) fn turn(
         &mut self,
         id: &str,
         before: &LocalContainer,

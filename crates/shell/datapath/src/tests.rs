@@ -14,3 +14,4 @@ mod mesh;
 mod node;
 mod overlay;
 mod paths;
+mod standalone;

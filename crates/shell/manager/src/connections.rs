@@ -1,17 +1,17 @@
-//! Connecting running tasks to further networks, as their nodes ask.
+//! Connecting running tasks and standalone containers to networks, as their nodes ask.
 //!
 //! Owns: whose tasks a node may ask for, the tries when somebody else was quicker, and the answers.
 //! Does not know: what a node does with it; which addresses are free.
-//! Invariant: a node changes nothing but its own tasks.
+//! Invariant: a node changes nothing but its own tasks and guests.
 
 use std::net::IpAddr;
 
-use allocator::{Connecting, connect};
+use allocator::{Connecting, connect, place_guest};
 use ports::Clock;
 use ports::store::Store;
 use state::{Author, Change, ChangeSet, Proposal, Refusal, Snapshot};
 use types::{
-    Attachment, Connection, ErrorCode, Fault, NetworkDriver, NetworkId, NodeId, Task, TaskId,
+    Attachment, Connection, ErrorCode, Fault, Guest, NetworkDriver, NetworkId, NodeId, Task, TaskId,
 };
 use wire::v1;
 
@@ -65,8 +65,33 @@ impl<S: Store, C: Clock> Connections<'_, S, C> {
                 Err(refusal) => return Err(refusal.to_fault()),
             }
         }
-        let message = "others take the addresses of the network as fast as they are chosen";
-        Err(Fault::new(ErrorCode::Unavailable, message))
+        Err(outrun())
+    }
+
+    /// Puts a standalone container on exactly these networks. Asking again writes nothing.
+    pub(crate) async fn set_guest(&self, request: v1::Guest) -> Result<v1::Guest, Fault> {
+        self.check_leads()?;
+        let wanted = Guest { node: self.node, ..request.try_into()? };
+        for _ in 0..TRIES_MAX {
+            let view = self.store.snapshot();
+            let known = view.guest(wanted.id);
+            if known.is_none() && wanted.connections.is_empty() {
+                return Ok((&wanted).into());
+            }
+            view.check_guest(&wanted).map_err(|refusal| refusal.to_fault())?;
+            let mut guest =
+                Guest { version: known.map_or(0, |known| known.version), ..wanted.clone() };
+            let atom = match place_guest(&view, self.clock.now(), &mut guest)? {
+                Some(larger) => larger,
+                None if known.is_some_and(|known| **known == guest) => return Ok((&guest).into()),
+                None => ChangeSet::one(Author::Allocator, Change::SetGuest(Box::new(guest))),
+            };
+            match self.propose(atom).await? {
+                Ok(()) | Err(Refusal::Taken { .. }) => {}
+                Err(refusal) => return Err(refusal.to_fault()),
+            }
+        }
+        Err(outrun())
     }
 
     pub(crate) async fn disconnect(
@@ -105,6 +130,11 @@ impl<S: Store, C: Clock> Connections<'_, S, C> {
         let applied = applied.map_err(|error| fault_of_proposal(&error))?;
         Ok(applied.results.into_iter().next().unwrap_or(Ok(())))
     }
+}
+
+fn outrun() -> Fault {
+    let message = "others take the addresses of the network as fast as they are chosen";
+    Fault::new(ErrorCode::Unavailable, message)
 }
 
 fn identity(bytes: &[u8], field: &str) -> Result<base::Id, Fault> {

@@ -227,6 +227,11 @@ impl<S: Store, C: Clock> Dispatcher for Sessions<S, C> {
         answer(self.connections(node).disconnect(request.get_ref()).await)
     }
 
+    async fn set_guest(&self, request: Request<v1::Guest>) -> Result<Response<v1::Guest>, Status> {
+        let node = self.caller(&request)?;
+        answer(self.connections(node).set_guest(request.into_inner()).await)
+    }
+
     async fn publish_logs(
         &self,
         request: Request<Streaming<v1::LogsPublish>>,

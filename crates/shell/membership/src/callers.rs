@@ -38,7 +38,15 @@ const RPCS: &[(Access, &str, &[&str])] = &[
     (
         Access::Nodes,
         "shoal.v1.Dispatcher",
-        &["Session", "Managers", "FindNetwork", "ConnectTask", "DisconnectTask", "PublishLogs"],
+        &[
+            "Session",
+            "Managers",
+            "FindNetwork",
+            "ConnectTask",
+            "DisconnectTask",
+            "SetGuest",
+            "PublishLogs",
+        ],
     ),
     (Access::Managers, "shoal.v1.Membership", &["Join", "Leave"]),
     (

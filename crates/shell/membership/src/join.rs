@@ -257,3 +257,19 @@ pub(crate) async fn disconnect_task(
     })
     .await
 }
+
+/// Puts a standalone container of this node on exactly the networks that the request names.
+pub(crate) async fn set_guest(
+    tls: &Arc<NodeTls>,
+    managers: &[String],
+    request: &v1::Guest,
+) -> Result<v1::Guest, Fault> {
+    ask_leader(managers, |address| {
+        let (request, tls) = (request.clone(), Arc::clone(tls));
+        async move {
+            let channel = own_channel(&address, &tls)?;
+            DispatcherClient::new(channel).set_guest(request).await.map(tonic::Response::into_inner)
+        }
+    })
+    .await
+}

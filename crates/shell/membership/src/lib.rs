@@ -13,6 +13,7 @@ mod checks;
 mod data_path;
 mod describe;
 mod found;
+mod guests;
 mod join;
 mod lock;
 mod own_networks;
@@ -20,6 +21,7 @@ mod renewal;
 mod requests;
 mod room;
 mod settings;
+mod standalone;
 mod standing;
 mod strayed;
 mod teardown;
@@ -98,6 +100,9 @@ pub struct Node {
     active: Mutex<Active>,
     shown: watch::Sender<PublishedStanding>,
     answerers: Answerers,
+    turns: standalone::Turns,
+    /// One request for addresses at a time: side by side they would all be offered the same.
+    admitting: Mutex<()>,
 }
 
 /// Running membership of this node, if there is one, and the error or lock that keeps it from
@@ -163,6 +168,8 @@ impl Node {
             active: Mutex::new(Active::default()),
             shown: watch::Sender::new(PublishedStanding::BEGINS),
             answerers: Answerers::default(),
+            turns: standalone::Turns::default(),
+            admitting: Mutex::default(),
         }
     }
 
@@ -285,7 +292,10 @@ impl Node {
         let managers = handle.orders.borrow().managers.clone();
         self.guard(&settings, &managers).await;
         let agent_task = tokio::spawn(agent);
-        let keeper = tokio::spawn(keep_membership(Arc::clone(self), handle.orders.clone()));
+        let (node, orders) = (Arc::clone(self), handle.orders.clone());
+        let keeper = tokio::spawn(async move {
+            tokio::join!(keep_membership(Arc::clone(&node), orders), node.keep_guests());
+        });
         Ok(Member { settings, tls, manager, agent: handle, agent_task, stop_agent, keeper })
     }
 
@@ -459,6 +469,8 @@ impl Node {
         }
         if let Some(member) = &active.member {
             check_leave(member, force)?;
+            member.keeper.abort();
+            self.release_guests().await;
             if member.manager.is_some() {
                 // Best effort: the others may be away, which is why it is forced.
                 let others = member.settings.remotes.clone();

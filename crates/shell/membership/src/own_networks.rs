@@ -21,7 +21,7 @@ use crate::join;
 use node_network::{KnownNetwork, Wishes, name_taken};
 
 /// As docker's: from the request until the container has the interface.
-const CONNECT_MAX: Duration = Duration::from_secs(20);
+pub(super) const CONNECT_MAX: Duration = Duration::from_secs(20);
 /// Managers that do not answer do not keep a node from having networks of its own.
 const NAME_CHECK_MAX: Duration = Duration::from_secs(3);
 /// For what was half done.
@@ -55,15 +55,10 @@ impl Node {
         }
     }
 
-    async fn managers(&self) -> Result<Managers, Fault> {
-        let active = self.active.lock().await;
-        let Some(member) = &active.member else {
-            let message = "This node is not part of a swarm";
-            return Err(Fault::new(ErrorCode::FailedPrecondition, message));
-        };
-        let known = member.agent.orders.borrow().managers.clone();
-        let managers = if known.is_empty() { member.settings.remotes.clone() } else { known };
-        Ok((Arc::clone(&member.tls), managers))
+    pub(super) async fn managers(&self) -> Result<Managers, Fault> {
+        let outside =
+            || Fault::new(ErrorCode::FailedPrecondition, "This node is not part of a swarm");
+        self.contact().await.ok_or_else(outside)
     }
 
     /// Connects a running container of this node to a network.
@@ -237,12 +232,12 @@ impl From<KnownNetwork> for Sought {
 }
 
 /// Its id is its task's.
-fn task_of(id: &str) -> Result<TaskId, Fault> {
+pub(super) fn task_of(id: &str) -> Result<TaskId, Fault> {
     let message = || format!("container {id} is no task's");
     id.parse().map_err(|_| Fault::new(ErrorCode::FailedPrecondition, message()))
 }
 
-const fn is_final(code: ErrorCode) -> bool {
+pub(super) const fn is_final(code: ErrorCode) -> bool {
     matches!(
         code,
         ErrorCode::Invalid
@@ -254,7 +249,7 @@ const fn is_final(code: ErrorCode) -> bool {
 }
 
 /// Docker's words.
-fn failed(why: &str) -> Fault {
+pub(super) fn failed(why: &str) -> Fault {
     let message = format!(
         "attaching to network failed, make sure your network options are correct and check \
          manager logs: {why}"

@@ -169,6 +169,13 @@ impl Node {
         settled(&self.shown).await.standing()
     }
 
+    /// This node's certificate and the managers' addresses; `None` outside a cluster.
+    pub(super) async fn contact(&self) -> Option<(Arc<NodeTls>, Vec<String>)> {
+        let shown = settled(&self.shown).await;
+        let tls = Arc::clone(&shown.member.as_ref()?.tls);
+        Some((tls, self.facts_of(shown).managers))
+    }
+
     /// The same for those who do not wait.
     pub fn standing_now(&self) -> Standing {
         self.shown.borrow().clone().standing()

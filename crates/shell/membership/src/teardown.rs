@@ -53,7 +53,10 @@ impl Node {
             }
         }
         self.forget_networks().await;
-        self.network.release_bridge().await;
+        // A container that is being attached has asked for the bridge, and is not on it yet.
+        if self.turns.is_idle() {
+            self.network.release_bridge().await;
+        }
         self.release().await;
     }
 
@@ -62,6 +65,11 @@ impl Node {
         let nothing = NetworkMapUpdate { full: true, ..NetworkMapUpdate::default() };
         if let Err(error) = self.network.update(nothing).await {
             tracing::warn!(%error, "networks could not be removed");
+        }
+        for id in self.standalone_attachments() {
+            if let Err(fault) = self.network.part_from_cluster(&id, Vec::new()).await {
+                tracing::warn!(container.id = id, %fault, "links to the cluster's networks stay");
+            }
         }
     }
 
@@ -77,6 +85,7 @@ impl Node {
     pub async fn release_all(&self) {
         self.release().await;
         let idle = self.runtime.observe().await.is_ok_and(|all| all.is_empty())
+            && self.standalone_attachments().is_empty()
             && self.network.observe().await.is_ok_and(|all| all.is_empty());
         if idle && let Err(error) = self.network.remove_all().await {
             tracing::warn!(%error, "the network's rules stay");

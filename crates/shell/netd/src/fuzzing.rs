@@ -157,6 +157,7 @@ pub fn seeds(update: &NetworkMapUpdate) -> Vec<Vec<u8>> {
         networks: update.networks.iter().map(|part| part.id).collect(),
         forward: Forward::None,
         search: vec!["example.com".into()],
+        links: vec![("db".into(), "data".into())],
     };
     let requests = [
         Request::Serve(container),

@@ -46,7 +46,7 @@ use types::NetworkId;
 
 pub use client::{Client, ClientError, Options, Ports, Status};
 pub use counters::Counters;
-pub use resolv::{RESOLVER, RESOLVER_PORT, resolv_conf, searched};
+pub use resolv::{RESOLVER, RESOLVER_PORT, direct_resolv_conf, resolv_conf, searched};
 pub use tunnels::{Tunnel, TunnelPeer, TunnelPeerStatus, TunnelStatus, TunnelTraffic};
 
 /// First argument that makes the binary netd.
@@ -65,6 +65,8 @@ pub struct Container {
     pub forward: Forward,
     /// Domains in which names of one label are looked for that are not ours.
     pub search: Vec<String>,
+    /// Names on its networks, each with an alias that only this container sees.
+    pub links: Vec<(String, String)>,
 }
 
 /// Forwarding of questions about names that are not ours to upstream DNS servers.

@@ -49,6 +49,8 @@ impl Forwarder {
         let shared = shared.clone();
         let task = match protocol {
             PortProtocol::Tcp => {
+                // Connections inherit it: closed ones must not keep the next holder from the port.
+                setsockopt(&fd, sockopt::ReuseAddr, &true)?;
                 listen(&fd, Backlog::new(BACKLOG)?)?;
                 spawn_local(carry_streams(shared, TcpListener::from_std(fd.into())?, port))
             }
@@ -69,7 +71,10 @@ impl Forwarder {
         let _ = self.task.await;
         match self.protocol {
             // A bound socket that stops listening stays bound.
-            PortProtocol::Tcp => drop(shutdown(self.socket.as_raw_fd(), Shutdown::Both)),
+            PortProtocol::Tcp => {
+                let _ = setsockopt(&self.socket, sockopt::ReuseAddr, &false);
+                let _ = shutdown(self.socket.as_raw_fd(), Shutdown::Both);
+            }
             _ => drop(setsockopt(&self.socket, sockopt::RcvBuf, &0)),
         }
     }

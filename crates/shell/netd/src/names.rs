@@ -500,7 +500,7 @@ fn key_into(name: &str, key: &mut [u8; NAME_BYTES_MAX]) -> Option<usize> {
 }
 
 /// A name has that key.
-fn is_named(name: &str, key: &[u8]) -> bool {
+pub(crate) fn is_named(name: &str, key: &[u8]) -> bool {
     let mut own = [0; NAME_BYTES_MAX];
     key_into(name, &mut own).is_some_and(|length| own[..length] == *key)
 }

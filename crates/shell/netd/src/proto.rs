@@ -334,8 +334,14 @@ fn put_container(w: &mut Writer, container: &Container) {
         });
         w.flag(upstream.from == Origin::Host);
     });
-    if !container.search.is_empty() {
+    if !container.search.is_empty() || !container.links.is_empty() {
         w.texts(&container.search);
+    }
+    if !container.links.is_empty() {
+        w.list(&container.links, |w, (name, alias)| {
+            w.text(name);
+            w.text(alias);
+        });
     }
 }
 
@@ -348,7 +354,8 @@ fn take_container(r: &mut Reader<'_>) -> Result<Container, CodecError> {
     let forward = if forwards { Forward::Servers(upstreams) } else { Forward::None };
     // Who has none, or an earlier daemon, says nothing of it.
     let search = if r.is_empty() { Vec::new() } else { r.texts()?.map(str::to_owned).collect() };
-    Ok(Container { id, netns, networks, forward, search })
+    let links = if r.is_empty() { Vec::new() } else { r.list(|r| Ok((r.text()?, r.text()?)))? };
+    Ok(Container { id, netns, networks, forward, search, links })
 }
 
 fn take_upstream(r: &mut Reader<'_>) -> Result<Upstream, CodecError> {

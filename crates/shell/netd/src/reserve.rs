@@ -190,6 +190,15 @@ fn open(protocol: PortProtocol, address: SocketAddr) -> io::Result<OwnedFd> {
         // Nobody reads it: what arrives while no rule leads it elsewhere takes no memory.
         setsockopt(&fd, sockopt::RcvBuf, &0)?;
     }
-    bind(fd.as_raw_fd(), &SockaddrStorage::from(address))?;
+    let address = SockaddrStorage::from(address);
+    match bind(fd.as_raw_fd(), &address) {
+        // Closed connections of the last holder stay for a minute; a listener is refused still.
+        Err(nix::Error::EADDRINUSE) if protocol == PortProtocol::Tcp => {
+            setsockopt(&fd, sockopt::ReuseAddr, &true)?;
+            bind(fd.as_raw_fd(), &address)?;
+            setsockopt(&fd, sockopt::ReuseAddr, &false)?;
+        }
+        bound => bound?,
+    }
     Ok(fd)
 }

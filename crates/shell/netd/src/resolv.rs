@@ -2,7 +2,7 @@
 //!
 //! Owns: reading the host's file, and how `--dns`, `--dns-search` and `--dns-option` change it.
 //! Does not know: files; the text is an argument.
-//! Invariant: the container's only server is ours.
+//! Invariant: the container's only server is ours, unless it is on the host's network.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
@@ -32,6 +32,22 @@ pub fn resolv_conf(host: &str, dns: &DnsConfig) -> String {
     }
     text.push_str(&format!("options {}\n", options.join(" ")));
     text
+}
+
+/// The same for a container on the host's network, which asks the servers itself.
+#[must_use]
+pub fn direct_resolv_conf(host: &str, dns: &DnsConfig) -> String {
+    let or_hosts = |given: &[String], directive: &str| -> Vec<String> {
+        let lines = directives(host).filter(|(word, _)| given.is_empty() && *word == directive);
+        lines.flat_map(|(_, rest)| rest).map(str::to_owned).chain(given.iter().cloned()).collect()
+    };
+    let servers = or_hosts(&dns.nameservers, "nameserver").into_iter();
+    let lines = servers.map(|server| ("nameserver", server)).chain([
+        ("search", search_list(host, dns).join(" ")),
+        ("options", or_hosts(&dns.options, "options").join(" ")),
+    ]);
+    let lines = lines.filter(|(_, rest)| !rest.is_empty());
+    lines.map(|(word, rest)| [word, " ", &rest, "\n"].concat()).collect()
 }
 
 /// Domains in which the resolver itself looks for names of one label: all of the search list, where

@@ -11,7 +11,8 @@ use hickory_proto::rr::rdata::{A, AAAA, PTR, SRV};
 use hickory_proto::rr::{Name, RData, Record};
 use types::NetworkId;
 
-use crate::names::{Location, NameMatch, NetworkMap, Reverse};
+use crate::Container;
+use crate::names::{Location, NameMatch, NetworkMap, Reverse, is_named, key_of};
 use crate::query::{Code, Query, TYPE_PTR, TYPE_SRV};
 
 /// DNS records that are known here: those of the cluster, and those of the node's own networks.
@@ -38,6 +39,26 @@ pub(crate) struct Scratch {
 }
 
 impl Records {
+    /// As [`Records::resolve`], but the aliases of the container's links come first.
+    pub(crate) fn resolve_for(
+        &self,
+        query: &Query<'_>,
+        container: &Container,
+        bytes_max: usize,
+        scratch: &mut Scratch,
+        out: &mut Vec<u8>,
+    ) -> Verdict {
+        let is_plain = query.is_internet() && query.edns.is_none_or(|edns| edns.version == 0);
+        let links =
+            container.links.iter().filter(|(_, alias)| is_plain && is_named(alias, query.key()));
+        for key in links.filter_map(|(name, _)| key_of(name)) {
+            if let Some(found) = self.find(&container.networks, &key) {
+                return scratch.answer(query, &found, bytes_max, out);
+            }
+        }
+        self.resolve(query, &container.networks, bytes_max, scratch, out)
+    }
+
     /// Answers a question of a container that is on `networks`, in `bytes_max` bytes.
     pub(crate) fn resolve(
         &self,
@@ -55,11 +76,7 @@ impl Records {
             return Verdict::Foreign;
         }
         if let Some(found) = self.find(networks, query.key()) {
-            scratch.addresses.clear();
-            let ttl = found.addresses(&mut scratch.addresses);
-            let first = scratch.next_first();
-            query.answer(&scratch.addresses, first, ttl, bytes_max, out);
-            return Verdict::Answered;
+            return scratch.answer(query, &found, bytes_max, out);
         }
         match query.kind {
             TYPE_PTR => self.reverse(query, networks, bytes_max, out),
@@ -154,6 +171,20 @@ impl Records {
 }
 
 impl Scratch {
+    fn answer(
+        &mut self,
+        query: &Query<'_>,
+        found: &NameMatch<'_>,
+        bytes_max: usize,
+        out: &mut Vec<u8>,
+    ) -> Verdict {
+        self.addresses.clear();
+        let ttl = found.addresses(&mut self.addresses);
+        let first = self.next_first();
+        query.answer(&self.addresses, first, ttl, bytes_max, out);
+        Verdict::Answered
+    }
+
     /// Another one of the addresses stands first in every answer.
     fn next_first(&mut self) -> usize {
         let count = self.addresses.len() as u64;

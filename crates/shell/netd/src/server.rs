@@ -343,7 +343,7 @@ impl State {
             Some(served) => match served.renew(shared, container) {
                 Ok(()) => return Reply::Served { port: served.port(), error: String::new() },
                 // Its namespace is another one now.
-                Err(container) => container,
+                Err(container) => *container,
             },
         };
         self.release(&id).await;

@@ -118,9 +118,7 @@ impl Shared {
         let container = site.container.borrow();
         let scratch = &mut self.scratch.borrow_mut();
         let records = self.records.borrow();
-        if records.resolve(&query, &container.networks, bytes_max, scratch, out)
-            == Verdict::Answered
-        {
+        if records.resolve_for(&query, &container, bytes_max, scratch, out) == Verdict::Answered {
             count(&self.counting.answered);
             return Some(Reply::Answer);
         }
@@ -185,9 +183,13 @@ impl ServedContainer {
     }
 
     /// Takes new settings, if the namespace is still the one that the sockets are in.
-    pub(crate) fn renew(&self, shared: &Shared, container: Container) -> Result<(), Container> {
+    pub(crate) fn renew(
+        &self,
+        shared: &Shared,
+        container: Container,
+    ) -> Result<(), Box<Container>> {
         if space_id(&container.netns).ok() != Some(self.space) {
-            return Err(container);
+            return Err(Box::new(container));
         }
         self.site.servers.set(servers_of(shared, &container));
         *self.site.container.borrow_mut() = container;

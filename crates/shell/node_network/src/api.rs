@@ -182,7 +182,7 @@ impl NodeNetwork {
     }
 }
 
-fn pick(known: Vec<KnownNetwork>, text: &str) -> Result<KnownNetwork, Fault> {
+pub(super) fn pick(known: Vec<KnownNetwork>, text: &str) -> Result<KnownNetwork, Fault> {
     let by_id = |known: &KnownNetwork| known.id().to_string() == text;
     let by_name = |known: &KnownNetwork| known.name().eq_ignore_ascii_case(text);
     let in_cluster = |known: &KnownNetwork| known.scope() == "swarm";
@@ -208,7 +208,7 @@ fn pick(known: Vec<KnownNetwork>, text: &str) -> Result<KnownNetwork, Fault> {
 
 fn is_used(known: &KnownNetwork, containers: &[(String, LocalContainer)]) -> bool {
     let id = Some(known.id());
-    containers.iter().any(|(_, container)| container.links.iter().any(|end| end.network == id))
+    containers.iter().any(|(_, container)| container.link(id).is_some())
 }
 
 fn is_listed(known: &KnownNetwork, filter: &NetworkFilter, in_use: bool) -> bool {
@@ -277,14 +277,13 @@ fn on_network(
     };
     let mut all = Vec::new();
     for (id, container) in containers {
-        for end in container.links.iter().filter(|end| end.network == Some(known.id())) {
+        let bare = (container.linkless == Some(known.id())).then(datapath::LocalLink::default);
+        if let Some(end) = container.link(Some(known.id())).or(bare.as_ref()) {
             let own = end.v4.map(Into::into).into_iter().chain(end.v6.map(Into::into));
-            let hardware: Vec<String> =
-                end.hardware.iter().map(|byte| format!("{byte:02x}")).collect();
             all.push(NetworkContainer {
                 id: id.clone(),
                 name: container.names.first().unwrap_or(id).clone(),
-                hardware: hardware.join(":"),
+                hardware: crate::facts::mac_text(end.hardware),
                 addresses: own.map(prefixed).collect(),
                 connected: end.asked_by != AskedBy::Service,
             });

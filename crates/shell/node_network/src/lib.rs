@@ -7,13 +7,18 @@
 mod api;
 mod connect;
 mod encryption;
+mod endpoint;
+mod facts;
+mod guests;
+mod hosts;
 mod keys;
 mod names;
 mod own;
+mod standalone;
 mod suspicion;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -34,8 +39,11 @@ use types::{
 
 pub use api::{KnownNetwork, NetworkContainer, NetworkFilter, NetworkView};
 pub use connect::Wishes;
-pub use datapath::TunnelTo;
+pub use datapath::{PortRequest, TunnelTo};
+pub use endpoint::{Endpoint, Target};
+pub use facts::{EndpointFacts, NetworkFacts};
 pub use own::name_taken;
+pub use standalone::StandaloneNetwork;
 
 use encryption::Encryption;
 use keys::NetworkKeys;
@@ -91,6 +99,10 @@ pub struct NodeNetwork {
     contact: watch::Sender<bool>,
     /// Of the last update.
     index: Arc<AtomicU64>,
+    /// This node's guests, as the managers tell of them.
+    guests: watch::Sender<guests::ToldGuests>,
+    /// One reservation of ports at a time, so that an earlier set never follows a later one.
+    reserving: Arc<tokio::sync::Mutex<()>>,
     /// One change at a time, for both.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
@@ -131,6 +143,8 @@ impl NodeNetwork {
             attempts: connect::Attempts::default(),
             contact: watch::Sender::new(true),
             index: Arc::default(),
+            guests: watch::Sender::default(),
+            reserving: Arc::default(),
             turn: Arc::default(),
         };
         this.recall_own().await.context("the node's own networks")?;
@@ -212,8 +226,8 @@ impl NodeNetwork {
                     }
                 }
                 Cause::Reservations => {
-                    let bindings = wanted.borrow_and_update().iter().copied().collect();
-                    missing = self.reserve(bindings).await;
+                    wanted.mark_unchanged();
+                    missing = self.reserve().await.is_none_or(|missing| !missing.is_empty());
                 }
                 Cause::Conditions => {
                     let found = trouble.borrow_and_update().clone();
@@ -241,32 +255,40 @@ impl NodeNetwork {
         }
     }
 
-    /// Reserves what the data path publishes; `true` when something could not be had.
-    async fn reserve(&self, wanted: Vec<PortBinding>) -> bool {
+    /// Reserves what the data path publishes; returns what others hold, or `None` on a failure.
+    async fn reserve(&self) -> Option<Vec<PortBinding>> {
+        let _reserving = self.reserving.lock().await;
+        let all = self.path.reservations().borrow().clone();
+        // A port on both loopback addresses: the forwarder's socket holds it on ::1.
+        let (carried, wanted): (Vec<PortBinding>, Vec<PortBinding>) = all.iter().partition(|one| {
+            one.address == Some(Ipv6Addr::LOCALHOST.into())
+                && all.contains(&PortBinding { address: Some(Ipv4Addr::LOCALHOST.into()), ..**one })
+        });
         let missing = match self.names.reserve(&wanted).await {
             Ok(missing) => missing,
             Err(error) => {
                 tracing::warn!(error = %chain(&error), "ports are not reserved");
                 tokio::time::sleep(RETRY_PERIOD).await;
-                return true;
+                return None;
             }
         };
         let held = |binding: &&PortBinding| !missing.contains(binding);
         let loopback: Vec<(PortProtocol, u16)> = wanted
             .iter()
             .filter(held)
-            .filter(|binding| binding.address.is_none() && binding.protocol != PortProtocol::Sctp)
+            .filter(|binding| binding.address.is_none())
+            .chain(&carried)
+            .filter(|binding| binding.protocol != PortProtocol::Sctp)
             .map(|binding| (binding.protocol, binding.port))
             .collect();
         if let Err(error) = self.names.forward_loopback6(&loopback).await {
             tracing::warn!(error = %chain(&error), "published ports do not answer on ::1");
         }
-        let any = !missing.is_empty();
-        if let Err(error) = self.path.set_unavailable(missing.into_iter().collect()).await {
+        if let Err(error) = self.path.set_unavailable(missing.iter().copied().collect()).await {
             tracing::warn!(error = %chain(&error), "ports that others hold may be published");
-            return true;
+            return None;
         }
-        any
+        Some(missing)
     }
 
     /// It is on internal networks only, and nothing is published of it.
@@ -282,7 +304,7 @@ impl NodeNetwork {
             }
         };
         let mesh = container.links.iter().find(|end| end.network.is_none());
-        let own = |v4: std::net::Ipv4Addr| self.path.subnet().contains(&v4);
+        let own = |v4: Ipv4Addr| self.path.subnet().contains(&v4);
         let in_mesh = mesh.is_some_and(|end| !end.v4.is_some_and(own));
         let on_any = networks_of(container).next().is_some();
         !in_mesh && on_any && container.links.iter().all(is_internal)
@@ -306,18 +328,18 @@ impl NodeNetwork {
     }
 
     /// Networks of the container that the cluster has and each node makes for itself.
-    fn of_nodes(&self, wanted: &ContainerNetwork) -> Vec<NetworkPart> {
+    fn of_nodes(&self, networks: &[NetworkId]) -> Vec<NetworkPart> {
         let parts = self.parts();
-        let all = wanted.attachments.iter().filter_map(|one| parts.as_ref()?.get(&one.network));
+        let all = networks.iter().filter_map(|id| parts.as_ref()?.get(id));
         all.filter(|part| part.driver.is_of_nodes()).cloned().collect()
     }
 
     /// Makes what the container needs of networks that this node has for itself.
-    async fn ensure_local(&self, wanted: &ContainerNetwork) -> Result<(), Fault> {
-        if wanted.attachments.iter().any(|one| one.network == NetworkId::BRIDGE) {
+    async fn ensure_local(&self, networks: Vec<NetworkId>) -> Result<(), Fault> {
+        if networks.contains(&NetworkId::BRIDGE) {
             self.ensure_bridge().await?;
         }
-        for part in self.of_nodes(wanted) {
+        for part in self.of_nodes(&networks) {
             self.ensure_of_cluster(&part).await?;
         }
         Ok(())
@@ -338,7 +360,8 @@ impl NodeNetwork {
     }
 
     async fn try_attach(&self, wanted: &ContainerNetwork) -> Result<ContainerSetup, RuntimeError> {
-        self.ensure_local(wanted).await.map_err(|fault| RuntimeError::Failed {
+        let networks = wanted.attachments.iter().map(|one| one.network).collect();
+        self.ensure_local(networks).await.map_err(|fault| RuntimeError::Failed {
             step: "make the node's part of a network",
             problem: fault.message,
         })?;
@@ -374,6 +397,12 @@ impl NodeNetwork {
         self.path.set_resolver(id, port).await
     }
 
+    async fn stop_serving(&self, id: &str) -> Result<(), RuntimeError> {
+        let released = self.names.release(id).await;
+        self.served.lock().unwrap_or_else(PoisonError::into_inner).remove(id);
+        released.map_err(|error| failed("stop serving names", &error))
+    }
+
     /// Serves the container's names; answers on which port.
     async fn serve(
         &self,
@@ -397,6 +426,11 @@ impl NodeNetwork {
             networks: networks_of(container).collect(),
             search: if is_closed { Vec::new() } else { netd::searched(host, &dns) },
             forward,
+            links: container
+                .links
+                .iter()
+                .flat_map(|end| end.options.peer_aliases.clone())
+                .collect(),
         };
         let port = self.names.serve(served).await.map_err(|error| failed("serve names", &error))?;
         self.served.lock().unwrap_or_else(PoisonError::into_inner).insert(id.to_owned(), is_closed);
@@ -443,6 +477,7 @@ impl Network for NodeNetwork {
         if update.full || !update.removed_networks.is_empty() {
             self.release_of_cluster().await;
         }
+        self.guests.send_if_modified(|told| told.learn(&update));
         Ok(())
     }
 
@@ -457,8 +492,10 @@ impl Network for NodeNetwork {
     }
 
     async fn detach(&self, id: &str) -> Result<(), RuntimeError> {
-        let released = self.names.release(id).await;
-        self.served.lock().unwrap_or_else(PoisonError::into_inner).remove(id);
+        if self.standalone(id).is_some() {
+            return Ok(());
+        }
+        let released = self.stop_serving(id).await;
         self.attempts.forget(id);
         let on_own = self.is_on_own(id);
         self.path.detach(id).await?;
@@ -466,7 +503,7 @@ impl Network for NodeNetwork {
             self.tell_names().await;
             self.release_of_cluster().await;
         }
-        released.map_err(|error| failed("stop serving names", &error))
+        released
     }
 
     async fn connections(&self, id: &str) -> Vec<NetworkId> {

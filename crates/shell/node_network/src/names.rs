@@ -6,7 +6,7 @@
 //! last; every change of who is on a network looks.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use base::chain;
 use netd::Scope;
@@ -23,11 +23,11 @@ impl NodeNetwork {
         if told.as_ref() == Some(&now) {
             return;
         }
-        match self.names.update_scope(Scope::Node, &now).await {
+        let change = told.take().and_then(|told| difference(&told, &now));
+        match self.names.update_scope(Scope::Node, change.as_ref().unwrap_or(&now)).await {
             Ok(()) => *told = Some(now),
             Err(error) => {
                 tracing::warn!(error = %chain(&error), "names of the node's networks are not told");
-                *told = None;
             }
         }
     }
@@ -75,6 +75,17 @@ pub(super) fn of_overlays(update: &NetworkMapUpdate) -> Cow<'_, NetworkMapUpdate
     let mut update = update.clone();
     update.networks.retain(|part| !part.driver.is_of_nodes());
     Cow::Owned(update)
+}
+
+/// The update that leads from one full map to the next; `None` when their networks differ.
+fn difference(told: &NetworkMapUpdate, now: &NetworkMapUpdate) -> Option<NetworkMapUpdate> {
+    let key = |part: &EndpointPart| (part.network, part.task);
+    let mut gone: BTreeMap<_, _> = told.endpoints.iter().map(|part| (key(part), part)).collect();
+    let changed = now.endpoints.iter().filter(|part| gone.remove(&key(part)) != Some(part));
+    let endpoints = changed.cloned().collect();
+    let removed_endpoints = gone.into_keys().collect();
+    let change = NetworkMapUpdate { endpoints, removed_endpoints, ..NetworkMapUpdate::default() };
+    (told.networks == now.networks).then_some(change)
 }
 
 /// Everything of it: there is little.

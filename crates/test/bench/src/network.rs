@@ -224,6 +224,7 @@ async fn connections(
             networks: vec![id(1001)],
             forward: Forward::None,
             search: Vec::new(),
+            links: Vec::new(),
         };
         // The daemon has a task for each, too.
         let connected = connect(host.path.clone(), names.clone(), wanted, served);

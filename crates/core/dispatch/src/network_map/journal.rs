@@ -39,6 +39,8 @@ pub(crate) struct Entry {
     /// Of the node; zero: it has none, or is gone, and nothing leads there.
     pub(crate) number: u32,
     pub(crate) service: Option<ServiceId>,
+    /// Version of a guest, whose names and addresses may change; zero for a task.
+    pub(crate) version: u64,
     /// It runs and is to go on running.
     pub(crate) running: bool,
     /// Its node is silent.

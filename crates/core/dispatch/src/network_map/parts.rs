@@ -122,24 +122,31 @@ pub(super) fn services(service: &Service, ingress: Option<NetworkId>) -> Vec<Ser
     all
 }
 
-/// Where a task sits, and whether it serves.
+/// Where a task or a guest sits, and whether it serves.
 pub(super) struct Seat {
     pub(super) node: NodeId,
     number: u32,
-    service: ServiceId,
+    service: Option<ServiceId>,
+    version: u64,
     running: bool,
     pub(super) networks: Vec<NetworkId>,
 }
 
 impl Seat {
     pub(super) fn entry(&self, suspected: bool) -> Entry {
-        let Self { node, number, service, running, .. } = *self;
-        Entry { node, number, service: Some(service), running, suspected }
+        let Self { node, number, service, version, running, .. } = *self;
+        Entry { node, number, service, version, running, suspected }
     }
 }
 
 /// `None` for a task that nobody can send to: without networks, without a node, or over.
 pub(super) fn seat(view: &Snapshot, id: TaskId) -> Option<Seat> {
+    if let Some(guest) = view.guest(id) {
+        let (node, version) = (guest.node, guest.version);
+        let number = view.node(node).map_or(0, |node| node.number);
+        let networks = guest.held().map(|one| one.network).collect();
+        return Some(Seat { node, number, service: None, version, running: number != 0, networks });
+    }
     let task = view.task(id)?;
     let state = task.status.state;
     let given = task.network.as_deref()?;
@@ -153,7 +160,8 @@ pub(super) fn seat(view: &Snapshot, id: TaskId) -> Option<Seat> {
     Some(Seat {
         node,
         number,
-        service: task.service,
+        service: Some(task.service),
+        version: 0,
         running: runs && number != 0,
         networks: networks.collect(),
     })
@@ -165,6 +173,20 @@ pub(super) fn endpoint(
     id: TaskId,
     serving: bool,
 ) -> Option<EndpointPart> {
+    if let Some(guest) = view.guest(id) {
+        let connection = guest.connection(network)?;
+        return Some(EndpointPart {
+            network,
+            task: id,
+            service: None,
+            node: guest.node,
+            number: view.node(guest.node).map_or(0, |node| node.number),
+            v4: connection.attachment.v4,
+            v6: connection.attachment.v6,
+            names: guest.names.iter().chain(&connection.aliases).cloned().collect(),
+            serving,
+        });
+    }
     let task = view.task(id)?;
     let given = task.network.as_deref()?;
     let held = given.all().find(|one| one.network == network)?;

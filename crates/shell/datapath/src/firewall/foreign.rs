@@ -283,7 +283,7 @@ fn dropped_words(table: &str, chain: &str, what: &BTreeSet<Passes>) -> String {
 }
 
 /// Chains of routers' filters that are not ours, by table.
-fn tables_of(chains: &[BaseChain]) -> Vec<Vec<BaseChain>> {
+pub(super) fn tables_of(chains: &[BaseChain]) -> Vec<Vec<BaseChain>> {
     let mut tables = BTreeMap::<_, Vec<BaseChain>>::new();
     let is_filter = |chain: &&BaseChain| {
         [V4_ONLY, V6_ONLY, INET].contains(&chain.family)

@@ -95,9 +95,14 @@ impl Legacy {
 
     /// `true` if a rule of the chain itself accepts UDP datagrams for a port.
     pub(crate) fn passes_port(&self, port: u16) -> bool {
+        self.passes_service(libc::IPPROTO_UDP as u8, port)
+    }
+
+    /// The same for a port of any protocol.
+    pub(crate) fn passes_service(&self, protocol: u8, port: u16) -> bool {
         let accepts = |rule: Entry<'_>| {
             rule.verdict() == Some(ACCEPT)
-                && rule.protocol() == Some(libc::IPPROTO_UDP as u16)
+                && rule.protocol() == Some(protocol.into())
                 && rule.ports().is_none_or(|(low, high)| (low..=high).contains(&port))
         };
         self.rules(Chain::Input).any(accepts)
@@ -185,7 +190,8 @@ impl Entry<'_> {
     /// The destination ports that it is about; `None`: it does not say.
     fn ports(&self) -> Option<(u16, u16)> {
         let matches = self.bytes.get(self.layout.matches..self.target()?)?;
-        if matches.get(2..6)? != b"udp\0" {
+        // Both matches begin with the same fields.
+        if !matches!(matches.get(2..6)?, b"udp\0" | b"tcp\0") {
             return None;
         }
         let port = |at: usize| matches.get(at..)?.first_chunk().copied().map(u16::from_ne_bytes);

@@ -278,7 +278,11 @@ pub(crate) fn delete_link(link: u32) -> Message {
 
 /// Adds an address without a route of its own when the prefix says more than itself.
 pub(crate) fn add_address(link: u32, net: IpNet) -> Message {
-    address_message(libc::RTM_NEWADDR, CREATE | REPLACE, link, net, true)
+    let message = address_message(libc::RTM_NEWADDR, CREATE | REPLACE, link, net, true);
+    match net.addr().is_ipv4() && net.prefix_len() < 31 {
+        true => message.bytes(libc::IFA_BROADCAST, &octets(net.broadcast())),
+        false => message,
+    }
 }
 
 /// Adds an address with the route of its prefix.

@@ -31,6 +31,22 @@ pub(crate) fn container() {
     write("net/ipv4/ping_group_range", "0 2147483647");
 }
 
+/// Sets the switches that a user gave for one interface of a container.
+pub(crate) fn interface(link: &str, switches: &[(String, String)]) -> io::Result<()> {
+    switches.iter().try_for_each(|(name, value)| {
+        let file = path(&name.replace("/IFNAME/", &format!("/{link}/")));
+        fs::write(&file, value).map_err(|error| {
+            io::Error::other(format!("unable to write to '{}': {error}", file.display()))
+        })
+    })
+}
+
+/// Lets packets in by a link that the route to their source does not name. The kernel takes the
+/// larger of this value and that of `all`.
+pub(crate) fn loose_source(link: &str) {
+    set(&format!("net/ipv4/conf/{link}/rp_filter"), "2");
+}
+
 /// The host forwards, and goes on to learn its own IPv6 routes where it did.
 pub(crate) fn host() -> io::Result<()> {
     let forwarding = path("net/ipv4/ip_forward");

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::os::fd::OwnedFd;
 
 use netplan::{AskedBy, HostPortPlan, LocalContainer, LocalLink, Scope, link, task_hardware};
 use ports::network::{ContainerNetwork, ContainerSetup, HostPort};
@@ -16,6 +17,7 @@ use types::{Attachment, LocalNetwork, NetworkDriver, NetworkId, PortProtocol};
 use crate::kernel::devices;
 use crate::kernel::route::{self, V4, V6};
 use crate::kernel::source_rule::{SourceRule, add_source_rule, delete_source_rule};
+use crate::kernel::sysctl;
 use crate::names::task_link;
 use crate::namespace::container::{self, ConnectResult, Interface};
 use crate::namespace::pair::Pair;
@@ -98,6 +100,7 @@ impl Node {
             ..LocalContainer::default()
         };
         if matches!(first_network(wanted), Some(NetworkId::HOST | NetworkId::NONE)) {
+            plan.linkless = first_network(wanted);
             return Ok(plan);
         }
         let mut outward = wanted.attachments.is_empty();
@@ -116,7 +119,7 @@ impl Node {
         if self.is_on_mesh(wanted) {
             let before = known.links.iter().find(|end| end.network.is_none());
             let prepared = made.and_then(|made| made.link(None));
-            let mut mesh = self.plan_mesh_link(wanted, before, prepared)?;
+            let mut mesh = self.plan_mesh_link(wanted.mesh, before, prepared)?;
             mesh.interface = container::free_interface(&plan);
             plan.links.push(mesh);
         }
@@ -191,14 +194,14 @@ impl Node {
         Ok(())
     }
 
-    fn plan_mesh_link(
+    pub(crate) fn plan_mesh_link(
         &mut self,
-        wanted: &ContainerNetwork,
+        ingress: Option<Attachment>,
         before: Option<&LocalLink>,
         prepared: Option<&PreparedPair>,
     ) -> io::Result<LocalLink> {
         let local = |address: &Ipv4Addr| self.links.v4.contains(address);
-        let (v4, v6) = match (&wanted.mesh, before) {
+        let (v4, v6) = match (ingress, before) {
             (Some(mesh), _) => (mesh.v4, mesh.v6),
             (None, Some(LocalLink { v4: Some(v4), v6, .. })) if local(v4) => (Some(*v4), *v6),
             (None, _) => {
@@ -221,7 +224,7 @@ impl Node {
     }
 
     /// A name for our end of a new link: none of a part of one of the host's links.
-    fn new_end(&mut self, network: Option<&LocalNetwork>) -> String {
+    pub(crate) fn new_end(&mut self, network: Option<&LocalNetwork>) -> String {
         match network.map(|network| network.spec.driver) {
             None => self.new_link(),
             Some(NetworkDriver::Bridge) => {
@@ -276,7 +279,11 @@ impl Node {
     }
 
     /// One that no program of the host has either.
-    fn free_port(&self, port: &HostPortPlan, besides: &[HostPortPlan]) -> io::Result<u16> {
+    pub(crate) fn free_port(
+        &self,
+        port: &HostPortPlan,
+        besides: &[HostPortPlan],
+    ) -> io::Result<u16> {
         let (protocol, mut plan) = (port.protocol, port.clone());
         for _ in 0..FREE_PORT_ATTEMPTS {
             plan.published = enter(&self.namespace, move || {
@@ -350,6 +357,7 @@ impl Node {
         if !laid.is_empty() {
             let lost = self.set_up(&mut inside, &known, (&laid, &claimed), lead)?;
             self.lay_lost(&lost, &known, (&mut inside, &namespace), &alias)?;
+            set_sysctls(&namespace, &laid)?;
         }
         let interfaces: Vec<Interface> = known.into_iter().map(|(_, one)| one).collect();
         let state = if new {
@@ -360,14 +368,16 @@ impl Node {
             Inside::Unknown
         };
         let differing = self.configure(&mut inside, &interfaces, container.outward, state)?;
+        self.lead_inbound(&container, &mut inside, &namespace)?;
         Ok(ConnectResult { differing, inside: (!laid.is_empty()).then_some(inside) })
     }
 
     /// Those of the container's links whose networks are known here.
     fn interfaces<'a>(&self, container: &'a LocalContainer) -> Vec<(&'a LocalLink, Interface)> {
         let mtu = self.uplink_mtu();
+        let ingress = self.planner.ingress().filter(|_| !container.standalone);
         let interface = |end: &LocalLink| match end.network {
-            None => Some(Interface::to_mesh(end, self.planner.ingress(), self.links, mtu)),
+            None => Some(Interface::to_mesh(end, ingress, self.links, mtu)),
             Some(network) => match self.local.get(&network) {
                 Some(own) => Some(Interface::on_own(end, own, mtu)),
                 None => Some(Interface::on(end, self.planner.network(network)?)),
@@ -497,6 +507,13 @@ impl Node {
         let stale: Vec<u32> = stale.map(|link| link.index).collect();
         self.host.route.delete_links(&stale, group)
     }
+}
+
+fn set_sysctls(namespace: &OwnedFd, ends: &[&LocalLink]) -> io::Result<()> {
+    let mut ends = ends.iter().filter(|end| !end.options.sysctls.is_empty());
+    ends.try_for_each(|end| {
+        enter(namespace, || sysctl::interface(&end.interface, &end.options.sysctls))
+    })
 }
 
 /// The later one has the same links of its service and to the mesh, and the same ports.

@@ -30,6 +30,8 @@ pub(crate) struct Interface {
     /// Destination subnets that are reached by this interface, of the same family as the next hop.
     nets: Vec<IpNet>,
     way: Way,
+    gateway_priority: i64,
+    link_local: Vec<IpAddr>,
 }
 
 /// How packets leave by an interface.
@@ -53,6 +55,8 @@ impl Interface {
             addresses: own.filter_map(|a| placed(a, part)).collect(),
             nets: part.subnets.iter().map(|(net, _)| net.trunc()).collect(),
             way: Way::Network,
+            gateway_priority: 0,
+            link_local: Vec::new(),
         }
     }
 
@@ -81,6 +85,8 @@ impl Interface {
             addresses: own.filter_map(placed).collect(),
             nets: network.nets().collect(),
             way: Way::Link(Family::ALL.into_iter().filter_map(out).collect()),
+            gateway_priority: end.options.gateway_priority,
+            link_local: end.options.link_local.clone(),
         }
     }
 
@@ -102,12 +108,26 @@ impl Interface {
             })
             .collect();
         let mtu = ingress.map_or(uplink_mtu, |part| part.mtu);
-        Self { name: end.interface.clone(), mtu, addresses, nets: Vec::new(), way: Way::Mesh }
+        Self {
+            name: end.interface.clone(),
+            mtu,
+            addresses,
+            nets: Vec::new(),
+            way: Way::Mesh,
+            gateway_priority: 0,
+            link_local: Vec::new(),
+        }
     }
 
     /// Adds the addresses, neighbours and routes that the container's namespace holds because of
     /// this interface.
     fn add_to(&self, wanted: &mut DesiredState) {
+        for own in &self.link_local {
+            let net = IpNet::new_assert(*own, if own.is_ipv4() { 16 } else { 64 });
+            wanted.addresses.insert((self.name.clone(), net));
+            let key = RouteKey { table: MAIN_TABLE, net: net.trunc() };
+            wanted.routes.insert(key, RouteTo::link(&self.name));
+        }
         for (own, prefix, hop) in &self.addresses {
             if let Ok(net) = IpNet::new(*own, *prefix) {
                 wanted.addresses.insert((self.name.clone(), net));
@@ -149,7 +169,8 @@ impl Interface {
 /// where answers go.
 ///
 /// Traffic to everywhere else goes by one interface: the mesh's where the container may go out by
-/// it, or else the first one of a network of the node's own that leads out. Packets that come by
+/// it, or else the one of a network of the node's own that leads out and has the highest priority,
+/// the first among equals. Packets that come by
 /// another interface that leads out are answered by it. Where the node itself has no way out for
 /// IPv6, only answers go out by IPv6.
 pub(crate) fn inside(
@@ -159,9 +180,9 @@ pub(crate) fn inside(
 ) -> (DesiredState, Vec<SourceRule>) {
     let (mut wanted, mut rules) = (DesiredState::default(), Vec::new());
     let mesh = interfaces.iter().position(|one| one.way == Way::Mesh);
-    let link = interfaces
-        .iter()
-        .position(|one| matches!(&one.way, Way::Link(routes) if !routes.is_empty()));
+    let link = (0..interfaces.len())
+        .filter(|at| matches!(&interfaces[*at].way, Way::Link(routes) if !routes.is_empty()))
+        .min_by_key(|at| std::cmp::Reverse(interfaces[*at].gateway_priority));
     let default = if outward { mesh.or(link) } else { link.or(mesh) };
     for (number, interface) in interfaces.iter().enumerate() {
         interface.add_to(&mut wanted);
@@ -212,7 +233,14 @@ pub(crate) fn host_lines(
     if !wanted.hostname.is_empty() {
         lines.extend(own.into_iter().map(|address| (address, wanted.hostname.clone())));
     }
-    for line in &wanted.hosts {
+    lines.extend(extra_hosts(&wanted.hosts, host_gateway)?);
+    Ok(lines)
+}
+
+/// Parses lines for `/etc/hosts` that are given as `name:address`.
+pub fn extra_hosts(hosts: &[String], host_gateway: Ipv4Addr) -> io::Result<Vec<(IpAddr, String)>> {
+    let mut lines = Vec::new();
+    for line in hosts {
         let (name, address) = line
             .split_once(['=', ':'])
             .ok_or_else(|| io::Error::other(format!("host {line:?} must be NAME:ADDRESS")))?;
@@ -240,7 +268,8 @@ pub(crate) fn local_link(attachment: &Attachment, asked_by: AskedBy) -> LocalLin
 }
 
 /// Returns the host ports that were asked for, with the ports that were chosen.
-pub(crate) fn chosen_ports(container: &LocalContainer) -> Vec<HostPort> {
+#[must_use]
+pub fn chosen_ports(container: &LocalContainer) -> Vec<HostPort> {
     let port = |port: &netplan::HostPortPlan| HostPort {
         protocol: port.protocol,
         target: port.target,

@@ -10,19 +10,25 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 
-use netplan::{AskedBy, HostPortPlan, LocalContainer, LocalLink};
+use netplan::{AskedBy, HostPortPlan, LinkOptions, LocalContainer, LocalLink};
 use types::PortProtocol;
 
 /// The directory of all records.
 #[derive(Clone, Debug)]
 pub(crate) struct Records {
     dir: PathBuf,
+    /// Containers whose records were written or removed since somebody asked.
+    changed: Vec<String>,
 }
 
 impl Records {
     pub(crate) fn open(dir: PathBuf) -> io::Result<Self> {
         fs::create_dir_all(&dir)?;
-        Ok(Self { dir })
+        Ok(Self { dir, changed: Vec::new() })
+    }
+
+    pub(crate) fn take_changed(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.changed)
     }
 
     pub(crate) fn read_all(&self) -> io::Result<Vec<(String, LocalContainer)>> {
@@ -41,14 +47,16 @@ impl Records {
         Ok(all)
     }
 
-    pub(crate) fn write(&self, id: &str, container: &LocalContainer) -> io::Result<()> {
+    pub(crate) fn write(&mut self, id: &str, container: &LocalContainer) -> io::Result<()> {
+        self.changed.push(id.to_owned());
         // No container's name has a dot.
         let staging = self.dir.join(format!("{id}.new"));
         fs::write(&staging, print(container))?;
         fs::rename(staging, self.dir.join(id))
     }
 
-    pub(crate) fn remove(&self, id: &str) -> io::Result<()> {
+    pub(crate) fn remove(&mut self, id: &str) -> io::Result<()> {
+        self.changed.push(id.to_owned());
         match fs::remove_file(self.dir.join(id)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -95,7 +103,41 @@ fn print(container: &LocalContainer) -> String {
     for option in &container.dns_options {
         text += &format!("option {option}\n");
     }
+    if container.standalone {
+        text += "standalone\n";
+    }
+    if let Some(network) = container.linkless {
+        text += &format!("linkless {network}\n");
+    }
+    for (number, link) in container.links.iter().enumerate() {
+        for line in print_options(&link.options) {
+            text += &format!("on {number} {line}\n");
+        }
+    }
     text
+}
+
+fn print_options(options: &LinkOptions) -> Vec<String> {
+    let LinkOptions { network_name, gateway_priority, link_local, peer_aliases, sysctls } = options;
+    let mut lines = Vec::new();
+    lines.extend((!network_name.is_empty()).then(|| format!("network {network_name}")));
+    lines.extend((*gateway_priority != 0).then(|| format!("priority {gateway_priority}")));
+    lines.extend(link_local.iter().map(|address| format!("address {address}")));
+    lines.extend(peer_aliases.iter().map(|(name, alias)| format!("peer {name} {alias}")));
+    lines.extend(sysctls.iter().map(|(path, value)| format!("sysctl {path} {value}")));
+    lines
+}
+
+fn parse_option(words: &[&str], options: &mut LinkOptions) -> Option<()> {
+    match *words {
+        ["network", name] => options.network_name = name.into(),
+        ["priority", number] => options.gateway_priority = number.parse().ok()?,
+        ["address", address] => options.link_local.push(address.parse().ok()?),
+        ["peer", name, alias] => options.peer_aliases.push((name.into(), alias.into())),
+        ["sysctl", path, value] => options.sysctls.push((path.into(), value.into())),
+        _ => {}
+    }
+    Some(())
 }
 
 fn text_or_none(text: &str) -> &str {
@@ -126,6 +168,7 @@ fn parse(text: &str) -> Option<LocalContainer> {
                     v6: optional::<Ipv6Addr>(v6)?,
                     hardware: parse_hardware(hardware)?,
                     aliases: aliases.iter().map(|alias| (*alias).to_owned()).collect(),
+                    options: LinkOptions::default(),
                 });
             }
             ["name", name] => container.names.push((*name).to_owned()),
@@ -141,6 +184,12 @@ fn parse(text: &str) -> Option<LocalContainer> {
             ["end"] => is_whole = true,
             ["search", domain] if is_whole => container.search.push((*domain).to_owned()),
             ["option", option] if is_whole => container.dns_options.push((*option).to_owned()),
+            ["standalone"] => container.standalone = true,
+            ["linkless", network] => container.linkless = optional(network)?,
+            ["on", number, words @ ..] => {
+                let link = container.links.get_mut(number.parse::<usize>().ok()?)?;
+                parse_option(words, &mut link.options)?;
+            }
             _ if is_whole => {}
             _ => return None,
         }
@@ -188,6 +237,31 @@ mod tests {
     use super::*;
 
     #[test]
+    fn generated_records_of_standalone_containers_come_back_and_cut_ones_do_no_harm() {
+        let mut ids = base::IdSource::new(30);
+        for _ in 0..200 {
+            let mut container = LocalContainer { standalone: true, ..LocalContainer::default() };
+            for number in 0..ids.below(4) {
+                let pair = (ids.mint().to_string(), ids.mint().to_string());
+                let options = LinkOptions {
+                    network_name: ids.mint().to_string(),
+                    gateway_priority: ids.below(5) as i64 - 2,
+                    link_local: vec![[169, 254, 0, 1].into(); ids.below(3) as usize],
+                    peer_aliases: vec![pair.clone(); ids.below(3) as usize],
+                    sysctls: vec![pair; ids.below(3) as usize],
+                };
+                let interface = format!("eth{number}");
+                container.links.push(LocalLink { interface, options, ..LocalLink::default() });
+            }
+            container.linkless = container.links.is_empty().then_some(types::NetworkId::HOST);
+            let text = print(&container);
+            let cut = parse(&text[..ids.below(text.len() as u64) as usize]);
+            assert!(cut.is_none_or(|cut| cut.links.len() == container.links.len()), "{text}");
+            assert_eq!(parse(&text), Some(container));
+        }
+    }
+
+    #[test]
     fn a_record_is_read_as_it_was_written() {
         let container = LocalContainer {
             links: vec![
@@ -225,6 +299,7 @@ mod tests {
                 target: 5353,
                 host: "lo".into(),
             }],
+            ..LocalContainer::default()
         };
         let text = print(&container);
         assert_eq!(parse(&text), Some(container.clone()));

@@ -348,7 +348,7 @@ impl Node {
 }
 
 impl Spare {
-    fn make(resolver_port: u16) -> io::Result<Self> {
+    pub(crate) fn make(resolver_port: u16) -> io::Result<Self> {
         in_new(|| {
             sysctl::container();
             let mut inside = Space::open(Kind::Container)?;

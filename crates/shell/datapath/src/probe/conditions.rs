@@ -23,7 +23,13 @@ impl Node {
         let mut taken: Vec<String> = ports.iter().map(held).collect();
         let contested = self.planner.contested();
         taken.extend(contested.iter().map(|binding| {
-            format!("port {} is a container's of this host: not published", words(binding))
+            let holder = self.planner.container_on(binding).and_then(|one| one.names.first());
+            format!(
+                "port {} is held by container {}: not published for service {}",
+                words(binding),
+                holder.map_or("", String::as_str),
+                self.planner.service_on(binding).unwrap_or_default(),
+            )
         }));
         ports.extend(contested);
         ports.truncate(CONDITION_PORTS_MAX);

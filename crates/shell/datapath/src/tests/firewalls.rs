@@ -18,7 +18,7 @@ const FIREWALLD_OWNED: &str = include_str!("firewalls/firewalld-2.3");
 /// ufw 0.36.2 with `allow 22/tcp`, by iptables-nft 1.8.9.
 const UFW: &str = include_str!("firewalls/ufw-0.36");
 /// Rules of RHEL before it had firewalld, by iptables-nft 1.8.9: the last one rejects.
-const IPTABLES: &str = include_str!("firewalls/iptables-1.8");
+pub(super) const IPTABLES: &str = include_str!("firewalls/iptables-1.8");
 
 /// Docker 26.1.5, by iptables-nft 1.8.11, on a host that did not forward before.
 pub(super) const DOCKER: &str = include_str!("firewalls/docker-26");

@@ -14,7 +14,7 @@ use crate::kernel::route::RouteSocket;
 use crate::namespace::persistent::enter;
 use crate::{DataPath, Joining};
 
-fn network(
+pub(super) fn network(
     number: u128,
     driver: NetworkDriver,
     subnet: &str,
@@ -40,13 +40,16 @@ fn network(
 }
 
 /// Makes a network, with subnets chosen for it.
-async fn make(path: &DataPath, mut network: LocalNetwork) -> Result<LocalNetwork, types::Fault> {
+pub(super) async fn make(
+    path: &DataPath,
+    mut network: LocalNetwork,
+) -> Result<LocalNetwork, types::Fault> {
     network.subnets = path.plan_local(network.spec.clone()).await?;
     path.make_local(network.clone()).await?;
     Ok(network)
 }
 
-async fn bridge(path: &DataPath) -> LocalNetwork {
+pub(super) async fn bridge(path: &DataPath) -> LocalNetwork {
     make(path, LocalNetwork::predefined_bridge()).await.unwrap()
 }
 
@@ -286,7 +289,9 @@ fn a_running_container_is_connected_and_disconnected_and_its_connections_go_on()
             assert!(fault.field == "--ip" && fault.message.contains(part), "{}", fault.message);
         }
         let fault = path.remove_local(own.id).await.unwrap_err();
-        assert!(fault.message.contains("has active endpoints: other.1, task"), "{}", fault.message);
+        for part in ["has active endpoints (name:\"other.1\" id:", ", name:\"task\" id:"] {
+            assert!(fault.message.contains(part), "{}", fault.message);
+        }
         let fault = path.part("other", own.id).await.unwrap_err();
         assert!(fault.message.contains("because its service is"), "{}", fault.message);
         path.part("task", own.id).await.unwrap();

@@ -93,6 +93,7 @@ impl ClusterApi {
 /// Only tasks are on it whose service is gone: `docker stack rm` removes both at once.
 fn is_being_left(view: &Snapshot, network: NetworkId) -> bool {
     view.services_on_network(network).next().is_none()
+        && view.guests_on_network(network).next().is_none()
         && view.tasks_on_network(network).all(|task| view.service(task.service).is_none())
 }
 

@@ -349,7 +349,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             }
             // Few change, and a node that does not have it is told nothing.
             Event::Data(_) => self.dirty.extend(self.sessions.keys()),
-            Event::Service(_) | Event::Network(_) => {}
+            Event::Service(_) | Event::Network(_) | Event::Guest(_) => {}
         }
     }
 

@@ -37,6 +37,7 @@ fn requests_v1() -> Vec<(&'static str, Request)> {
         networks: networks.iter().map(|number| NetworkId(id(*number))).collect(),
         forward,
         search: Vec::new(),
+        links: Vec::new(),
     };
     vec![
         (

@@ -178,7 +178,14 @@ impl Drop for Lab {
 
 pub(crate) fn container(id: &str, space: &Space, on: &[u128], forward: Forward) -> Container {
     let networks = on.iter().map(|number| network_id(*number)).collect();
-    Container { id: id.into(), netns: space.path(), networks, forward, search: Vec::new() }
+    Container {
+        id: id.into(),
+        netns: space.path(),
+        networks,
+        forward,
+        search: Vec::new(),
+        links: Vec::new(),
+    }
 }
 
 pub(crate) fn until(what: &str, mut holds: impl FnMut() -> bool) {

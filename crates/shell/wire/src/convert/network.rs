@@ -359,6 +359,32 @@ impl TryFrom<v1::Connection> for Connection {
     }
 }
 
+impl From<&types::Guest> for v1::Guest {
+    fn from(guest: &types::Guest) -> Self {
+        Self {
+            id: crate::bytes_of(guest.id.0),
+            node: crate::bytes_of(guest.node.0),
+            version: guest.version,
+            names: guest.names.clone(),
+            connections: guest.connections.iter().map(Into::into).collect(),
+        }
+    }
+}
+
+impl TryFrom<v1::Guest> for types::Guest {
+    type Error = Fault;
+
+    fn try_from(guest: v1::Guest) -> Result<Self, Fault> {
+        Ok(Self {
+            id: id(&guest.id, "guest.id")?,
+            node: id(&guest.node, "guest.node")?,
+            version: guest.version,
+            names: guest.names,
+            connections: all(guest.connections)?,
+        })
+    }
+}
+
 impl TryFrom<v1::TaskNetwork> for TaskNetwork {
     type Error = Fault;
 

@@ -26,7 +26,7 @@ pub struct ChangeSet {
 pub struct Change {
     #[prost(
         oneof = "change::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46"
     )]
     pub change: ::core::option::Option<change::Change>,
 }
@@ -123,6 +123,9 @@ pub mod change {
         /// the trust that every node has
         #[prost(string, tag = "45")]
         EndSuccession(::prost::alloc::string::String),
+        /// without connections: it is removed
+        #[prost(message, tag = "46")]
+        SetGuest(super::super::super::v1::Guest),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -414,7 +417,7 @@ pub struct SnapshotHead {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -446,6 +449,8 @@ pub mod snapshot_record {
         Resting(super::Resting),
         #[prost(message, tag = "12")]
         Data(super::super::super::v1::DataFile),
+        #[prost(message, tag = "13")]
+        Guest(super::super::super::v1::Guest),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

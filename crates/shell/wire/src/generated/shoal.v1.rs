@@ -656,6 +656,20 @@ pub struct Connection {
     #[prost(string, repeated, tag = "2")]
     pub aliases: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
+/// A standalone container on attachable networks.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Guest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+    #[prost(string, repeated, tag = "4")]
+    pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "5")]
+    pub connections: ::prost::alloc::vec::Vec<Connection>,
+}
 /// A port of a node that leads to one task.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HostPort {
@@ -4779,6 +4793,29 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "DisconnectTask"));
             self.inner.unary(req, path, codec).await
         }
+        /// Puts a standalone container of the caller on exactly these networks. Addresses that are not
+        /// named are kept or chosen; the answer has them.
+        pub async fn set_guest(
+            &mut self,
+            request: impl tonic::IntoRequest<super::Guest>,
+        ) -> std::result::Result<tonic::Response<super::Guest>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/SetGuest",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "SetGuest"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Lines of a log subscription, pushed by a node.
         pub async fn publish_logs(
             &mut self,
@@ -4850,6 +4887,12 @@ pub mod dispatcher_server {
             &self,
             request: tonic::Request<super::DisconnectTaskRequest>,
         ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
+        /// Puts a standalone container of the caller on exactly these networks. Addresses that are not
+        /// named are kept or chosen; the answer has them.
+        async fn set_guest(
+            &self,
+            request: tonic::Request<super::Guest>,
+        ) -> std::result::Result<tonic::Response<super::Guest>, tonic::Status>;
         /// Lines of a log subscription, pushed by a node.
         async fn publish_logs(
             &self,
@@ -5143,6 +5186,49 @@ pub mod dispatcher_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = DisconnectTaskSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Dispatcher/SetGuest" => {
+                    #[allow(non_camel_case_types)]
+                    struct SetGuestSvc<T: Dispatcher>(pub Arc<T>);
+                    impl<T: Dispatcher> tonic::server::UnaryService<super::Guest>
+                    for SetGuestSvc<T> {
+                        type Response = super::Guest;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::Guest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Dispatcher>::set_guest(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SetGuestSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

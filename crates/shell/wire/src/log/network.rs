@@ -47,6 +47,7 @@ pub(super) fn change_to_wire(change: &Change) -> Form {
             task: bytes_of(task.0),
             network: bytes_of(network.0),
         }),
+        Change::SetGuest(guest) => Form::SetGuest(guest.as_ref().into()),
         // Every other change has been handled by the callers.
         _ => Form::RemoveTasks(form::Tasks::default()),
     }
@@ -83,6 +84,7 @@ pub(super) fn change_from_wire(form: Form) -> Result<Change, Fault> {
             task: identity(&f.task, "task")?,
             network: identity(&f.network, "network")?,
         },
+        Form::SetGuest(guest) => Change::SetGuest(Box::new(guest.try_into()?)),
         _ => return Err(stored_fault("is a change that this version does not know")),
     })
 }

@@ -76,6 +76,9 @@ pub fn encode_snapshot<E>(
         let task: v1::Task = (&**task).into();
         records = put(Record::Task(form::TaskRecord { task: Some(task) }))?;
     }
+    for guest in view.guests() {
+        records = put(Record::Guest((&**guest).into()))?;
+    }
     for (service, slot, tally) in view.tallies() {
         records = put(Record::Tally(tally_to_wire(service, slot, Some(tally))))?;
     }
@@ -132,6 +135,7 @@ fn restore_record(restore: &mut Restore, record: Record) -> Result<(), StoredErr
             restore.resting(what, until);
         }
         Record::Task(f) => restore.task(needed(f.task, "task")?),
+        Record::Guest(guest) => restore.guest(guest.try_into()?),
         Record::Tally(f) => {
             let (service, slot, tally) = tally_from_wire(f)?;
             restore.tally(service, slot, tally.ok_or(StoredError::Unknown)?);

@@ -83,6 +83,13 @@ fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
         Change::SetEndpoint { service, endpoint: Some(endpoint) },
         Change::SetEndpoint { service, endpoint: None },
         Change::AttachTasks(vec![(task, given)]),
+        Change::SetGuest(Box::new(types::Guest {
+            id: task,
+            node: types::NodeId::MAX,
+            version: 7,
+            names: vec!["cache".into()],
+            connections: vec![connection.clone()],
+        })),
         Change::ConnectTask { task, connection: Box::new(connection) },
         Change::DisconnectTask { task, network },
         Change::RemoveNetwork(network),

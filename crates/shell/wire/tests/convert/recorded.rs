@@ -45,8 +45,13 @@ fn state() -> Snapshot {
     let net = "10.0.0.0/24".parse().unwrap();
     let six = "fd00::/64".parse().unwrap();
     let subnets = vec![types::Subnet::new(net, None, None), types::Subnet::new(six, None, None)];
-    let given =
-        types::NetworkSpec { name: "net".into(), ipv4: true, ipv6: true, ..Default::default() };
+    let given = types::NetworkSpec {
+        name: "net".into(),
+        ipv4: true,
+        ipv6: true,
+        attachable: true,
+        ..Default::default()
+    };
     let ingress = types::NetworkSpec {
         name: "ingress".into(),
         ingress: true,
@@ -82,7 +87,16 @@ fn state() -> Snapshot {
         apply(&mut view, author, change);
     }
     start(&mut view);
+    apply(&mut view, Author::Allocator, Change::SetGuest(Box::new(guest())));
     view
+}
+
+fn guest() -> types::Guest {
+    let (v4, v6) = ("10.0.0.77".parse().ok(), "fd00::77".parse().ok());
+    let attachment = types::Attachment { network: network(), v4, v6 };
+    let connections = vec![types::Connection { attachment, aliases: vec!["store".into()] }];
+    let names = vec!["cache".into()];
+    types::Guest { id: TaskId::MAX, node: node_id("a"), version: 0, names, connections }
 }
 
 /// Two tasks of the service, of which one runs.

@@ -1,0 +1,41 @@
+//! A standalone container on attachable networks of the cluster.
+//!
+//! Owns: the record that the managers keep of it. Does not know: the container, which is its
+//! node's alone. Invariant: a guest is on at least one network, and its id is no task's.
+
+use crate::{Attachment, Connection, NetworkId, NodeId, TaskId};
+
+/// Addresses and names of a standalone container on networks of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Guest {
+    pub id: TaskId,
+    pub node: NodeId,
+    /// Raft index of the last change.
+    pub version: u64,
+    /// Names on all of its networks; the first one is the container's.
+    pub names: Vec<String>,
+    pub connections: Vec<Connection>,
+}
+
+impl Guest {
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.names.first().map_or("", String::as_str)
+    }
+
+    #[must_use]
+    pub fn connection(&self, network: NetworkId) -> Option<&Connection> {
+        self.connections.iter().find(|one| one.attachment.network == network)
+    }
+
+    pub fn held(&self) -> impl Iterator<Item = &Attachment> {
+        self.connections.iter().map(|one| &one.attachment)
+    }
+}
+
+/// `true` for a text that can be served as a name of a container. Docker takes more than DNS
+/// names here, such as underscores and long labels.
+#[must_use]
+pub fn is_servable_name(name: &str) -> bool {
+    (1..=255).contains(&name.len()) && !name.chars().any(|c| c.is_whitespace() || c.is_control())
+}

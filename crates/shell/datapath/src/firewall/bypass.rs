@@ -1,0 +1,87 @@
+//! Published ports that the host's firewall would not let in.
+//!
+//! Owns: the warning about them. Does not know: containers.
+//! Invariant: it only reads. A published port is forwarded, so the chains that guard the host's
+//! own ports never see its packets; administrators rarely expect that.
+
+use std::io;
+
+use ports::runtime::RuntimeError;
+
+use super::foreign::tables_of;
+use super::legacy::{Chain, Legacy};
+use crate::kernel::nft::expression::{Family, NEW};
+use crate::kernel::nft::packet::Packet;
+use crate::kernel::nft::walk::{Fate, Walker};
+use crate::kernel::nft::{INET, hook};
+use crate::namespace::persistent::enter;
+use crate::node::Node;
+use crate::{DataPath, PortRequest};
+
+/// Ports that are warned of: a range of thousands says no more than its first ones.
+const WARNINGS_MAX: usize = 8;
+/// Stands for a port that is not chosen yet: one from the kernel's usual range.
+const ANY_PORT: u16 = 49_152;
+
+impl DataPath {
+    /// One warning for each port that others will reach although the firewall closes it.
+    pub async fn firewall_warnings(
+        &self,
+        ports: &[PortRequest],
+    ) -> Result<Vec<String>, RuntimeError> {
+        let mut ports = ports.to_vec();
+        ports.retain(|port| !port.host.is_some_and(|host| host.is_loopback()));
+        if ports.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.with("read the firewall", move |node| node.firewall_warnings(&ports)).await
+    }
+}
+
+impl Node {
+    fn firewall_warnings(&mut self, ports: &[PortRequest]) -> io::Result<Vec<String>> {
+        let uplink = self.around.uplink.clone().map(|uplink| uplink.link);
+        let legacy = enter(&self.namespace, || Legacy::read(Family::V4))?;
+        let legacy = legacy.filter(|table| table.drops(Chain::Input));
+        let Some(socket) = self.host.filter() else { return Ok(Vec::new()) };
+        let mut chains = tables_of(&socket.base_chains()?).concat();
+        chains.retain(|chain| chain.hook == hook::INPUT);
+        let (mut walker, mut warnings) = (Walker::new(socket, &self.names.table), Vec::new());
+        for port in ports {
+            let is_v6 = port.host.is_some_and(|host| host.is_ipv6());
+            let family = if is_v6 { Family::V6 } else { Family::V4 };
+            let protocol = port.protocol as u8;
+            let number = if port.first == 0 { ANY_PORT } else { port.first };
+            let (into, service) = (uplink.clone(), Some((protocol, number)));
+            let packet = Packet { family, into, out: None, service, state: NEW, translated: false };
+            let closed =
+                legacy.as_ref().filter(|table| !is_v6 && !table.passes_service(protocol, number));
+            let mut closer = closed.map(|_| "chain INPUT of iptables-legacy".to_owned());
+            for chain in
+                chains.iter().filter(|chain| [INET, family.number()].contains(&chain.family))
+            {
+                if walker.fate(chain, &packet)? != Fate::Passes {
+                    closer = Some(format!("chain {} of table {}", chain.name, chain.table));
+                }
+            }
+            warnings.extend(closer.map(|closer| warning(port, &closer)));
+            if warnings.len() == WARNINGS_MAX {
+                break;
+            }
+        }
+        Ok(warnings)
+    }
+}
+
+fn warning(port: &PortRequest, closer: &str) -> String {
+    let (protocol, target) = (port.protocol.name(), port.target);
+    let published = match (port.first, port.last) {
+        (0, _) => String::new(),
+        (first, last) if first >= last => format!("{first}:"),
+        (first, last) => format!("{first}-{last}:"),
+    };
+    format!(
+        "Published port {published}{target}/{protocol} bypasses this host's firewall ({closer}), \
+         which would not let it in. To keep other hosts out, publish it on 127.0.0.1."
+    )
+}

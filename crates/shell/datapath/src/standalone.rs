@@ -1,0 +1,165 @@
+//! Standalone containers in the data path.
+//!
+//! Owns: the way from what such a container has to what it should have, and back on a failure.
+//! Does not know: names of networks, the managers, resolvers.
+//! Invariant: a link that stays is not touched. Namespaces are made and unmounted outside the
+//! gate, so that containers do not wait for each other's slow calls.
+
+mod departed;
+mod inbound;
+mod plan;
+mod ports;
+
+use std::collections::BTreeSet;
+use std::io;
+
+use netplan::{LocalContainer, LocalLink};
+use types::{ErrorCode, Fault, NetworkId, PortProtocol};
+
+pub(crate) use self::departed::Departed;
+pub use self::ports::PortRequest;
+use crate::drain::Places;
+use crate::names::check_id;
+use crate::namespace::attach::Lead;
+use crate::namespace::persistent::enter;
+use crate::namespace::spare::Spare;
+use crate::node::Node;
+use crate::{DataPath, blocking};
+
+/// Wanted state of a standalone container.
+#[derive(Clone, Debug, Default)]
+pub struct Standalone {
+    pub id: String,
+    /// Names, resolvers and one link for each network. Addresses and names of interfaces that are
+    /// left empty are kept or chosen.
+    pub container: LocalContainer,
+    pub ports: Vec<PortRequest>,
+}
+
+impl DataPath {
+    /// Makes the container's namespace, or brings it to this state.
+    ///
+    /// # Errors
+    /// When an address or a port is taken, or the kernel refuses; then nothing has changed.
+    pub async fn attach_standalone(&self, wanted: Standalone) -> Result<LocalContainer, Fault> {
+        check_id(&wanted.id).map_err(internal)?;
+        let mut made = None;
+        if wanted.container.linkless != Some(NetworkId::HOST)
+            && !self.inner.containers.is_mounted(&wanted.id)
+        {
+            let inner = self.clone().inner;
+            let make = move || enter(&inner.namespace, || Spare::make(inner.resolver_port));
+            made = Some(blocking("make a network namespace", make).await.map_err(internal)?);
+        }
+        self.fallibly("attach the container", move |node| match node.plan_standalone(&wanted) {
+            Ok(plan) => node.lay_standalone(&wanted.id, &plan, made).map(|()| Ok(plan)),
+            Err(fault) => Ok(Err(fault)),
+        })
+        .await
+    }
+
+    /// Takes a container off the networks for which `leaves` is true.
+    pub async fn part_standalone(
+        &self,
+        id: &str,
+        leaves: impl Fn(&LocalLink) -> bool + Send + 'static,
+    ) -> Result<(), Fault> {
+        let id = id.to_owned();
+        let part = move |node: &mut Node| {
+            let Some(before) = node.planner.containers().get(&id).cloned() else { return Ok(()) };
+            let mut after = before.clone();
+            after.links.retain(|end| end.network.is_some() && !leaves(end));
+            node.plan_way_out(&mut after, &before)?;
+            node.reshape(&id, &after)
+        };
+        self.with("disconnect the container", part).await.map_err(internal)
+    }
+
+    /// Removes the namespace and all that leads to it. What is not there is no error.
+    pub async fn detach_standalone(&self, id: &str) -> Result<(), Fault> {
+        let Some(container) = self.container(id).filter(|one| one.standalone) else {
+            return Ok(());
+        };
+        // A part of a link of the host has no end outside the namespace, which may live on.
+        if container.links.iter().any(|end| end.link.is_empty())
+            && self.inner.containers.is_mounted(id)
+        {
+            self.part_standalone(id, |end| end.link.is_empty()).await?;
+        }
+        // The mount goes first: the next daemon drops a record that has none.
+        let (step, id) = ("detach the container", id.to_owned());
+        let (namespaces, name) = (self.inner.containers.clone(), id.clone());
+        blocking(step, move || namespaces.remove(&name)).await.map_err(internal)?;
+        let flows = self.with(step, move |node| node.remove_standalone(&id, &container)).await;
+        self.forget_soon(flows.map_err(internal)?);
+        Ok(())
+    }
+}
+
+impl Node {
+    pub(crate) fn is_standalone(&self, id: &str) -> bool {
+        self.planner.containers().get(id).is_some_and(|container| container.standalone)
+    }
+
+    fn lay_standalone(
+        &mut self,
+        id: &str,
+        plan: &LocalContainer,
+        made: Option<Spare>,
+    ) -> io::Result<()> {
+        let known = self.planner.containers().get(id).filter(|_| self.containers.is_mounted(id));
+        match known.cloned() {
+            Some(before) => {
+                self.reshape(id, plan).or_else(|error| self.reshape(id, &before).and(Err(error)))
+            }
+            None => self
+                .lay_first(id, plan, made)
+                .or_else(|error| self.remove_standalone(id, plan).and(Err(error))),
+        }
+    }
+
+    fn lay_first(
+        &mut self,
+        id: &str,
+        plan: &LocalContainer,
+        made: Option<Spare>,
+    ) -> io::Result<()> {
+        self.records.write(id, plan)?;
+        if let Some(made) = &made {
+            self.containers.adopt(id, &made.namespace)?;
+            self.resolvers.note(id, made.resolver_port);
+        } else if plan.linkless == Some(NetworkId::HOST) {
+            self.containers.adopt(id, &self.namespace)?;
+        }
+        let changes = self.planner.attach(id, plan.clone());
+        let connected = self.connect(id, Lead::Elsewhere, made);
+        self.carry_out(changes, &BTreeSet::new())?;
+        connected?.settle(plan)
+    }
+
+    /// Removes links before it lays others, which may have their names and addresses.
+    fn reshape(&mut self, id: &str, after: &LocalContainer) -> io::Result<()> {
+        let mut staying = self.planner.containers().get(id).cloned().unwrap_or_default();
+        let stays = |end: &LocalLink| after.links.iter().any(|new| plan::is_same_link(end, new));
+        let gone: Vec<LocalLink> = staying.links.extract_if(.., |end| !stays(end)).collect();
+        if !gone.is_empty() {
+            let changes = self.planner.attach(id, staying);
+            self.carry_out(changes, &BTreeSet::new())?;
+            self.cut(id, &gone)?;
+        }
+        self.turn(id, after, after)
+    }
+
+    /// Returns the places where flows of datagrams still lead to the container.
+    fn remove_standalone(&mut self, id: &str, container: &LocalContainer) -> io::Result<Places> {
+        let has_flows = container.host_ports.iter().any(|port| port.protocol == PortProtocol::Udp);
+        let flows = if has_flows { self.places_of(id) } else { Places::new() };
+        self.detach(id)?;
+        self.note_departure(container)?;
+        Ok(flows)
+    }
+}
+
+fn internal(error: impl std::error::Error + 'static) -> Fault {
+    Fault::new(ErrorCode::Internal, base::chain(&error).to_string())
+}

@@ -1,0 +1,156 @@
+//! The links that a standalone container should have.
+//!
+//! Owns: their addresses and names, and whether one leads to the mesh.
+//! Does not know: how a link is laid. Invariant: nothing is changed in the kernel, and what the
+//! container has is kept wherever it is as asked for.
+
+use std::io;
+
+use netplan::{LocalContainer, LocalLink, task_hardware};
+use types::{ErrorCode, Fault, LocalNetwork, NetworkId};
+
+use super::{Standalone, internal};
+use crate::kernel::devices;
+use crate::namespace::container::free_interface;
+use crate::node::Node;
+
+/// Not `ethN`: those are numbered by the container's networks, as with docker.
+const MESH_INTERFACE: &str = "mesh0";
+
+impl Node {
+    pub(super) fn plan_standalone(&mut self, wanted: &Standalone) -> Result<LocalContainer, Fault> {
+        let known = self.planner.containers().get(&wanted.id).cloned().unwrap_or_default();
+        let mut plan = LocalContainer { standalone: true, ..wanted.container.clone() };
+        let name = plan.names.first().unwrap_or(&wanted.id).clone();
+        name_interfaces(&mut plan, &known)?;
+        for end in &mut plan.links {
+            self.place(&name, end, known.link(end.network))?;
+        }
+        if let Some(network) = plan.links.first().and_then(|end| end.network) {
+            plan.host_ports = self.plan_ports(&wanted.ports, &known.host_ports).map_err(|why| {
+                let id = types::endpoint_id(&wanted.id, network);
+                let head = "driver failed programming external connectivity on endpoint";
+                Fault::new(ErrorCode::Internal, format!("{head} {name} ({id}): {why}"))
+            })?;
+        }
+        self.plan_way_out(&mut plan, &known).map_err(internal)?;
+        Ok(plan)
+    }
+
+    /// Adds the link to the mesh where ports need it, or an overlay network has the default route.
+    pub(super) fn plan_way_out(
+        &mut self,
+        plan: &mut LocalContainer,
+        known: &LocalContainer,
+    ) -> io::Result<()> {
+        let ways = plan.links.iter().filter_map(|end| {
+            let own = self.local.get(&end.network?);
+            let is_internal = match own {
+                Some(own) => own.spec.internal,
+                None => {
+                    self.planner.network(end.network?).map_or(!known.outward, |part| part.internal)
+                }
+            };
+            (!is_internal).then_some((end.options.gateway_priority, own.is_some()))
+        });
+        plan.outward = ways.max().is_some_and(|(_, is_own)| !is_own);
+        if plan.links.is_empty() {
+            plan.host_ports.clear();
+        }
+        if plan.outward || !plan.host_ports.is_empty() {
+            let mesh = self.plan_mesh_link(None, known.link(None), None)?;
+            plan.links.push(LocalLink { interface: MESH_INTERFACE.to_owned(), ..mesh });
+        }
+        Ok(())
+    }
+
+    /// Fills in addresses and the name of our end.
+    fn place(
+        &mut self,
+        name: &str,
+        end: &mut LocalLink,
+        known: Option<&LocalLink>,
+    ) -> Result<(), Fault> {
+        let (asked, own) = (end.hardware, self.local_network(end));
+        match &own {
+            Some(network) => {
+                self.check_free(network, end, known)?;
+                let last = self.departed.last_of(network.id, name);
+                let is_free =
+                    last.addresses().all(|address| self.holder(network.id, address).is_none());
+                self.place_locally(network, end, known.or(is_free.then_some(&last)))
+                    .map_err(internal)?;
+            }
+            None if known.is_some() || self.is_overlay(end.network) => {
+                end.hardware = task_hardware(end.v4, end.v6);
+            }
+            None => {
+                let message = format!("network {} not found", end.options.network_name);
+                return Err(Fault::new(ErrorCode::NotFound, message));
+            }
+        }
+        if asked != [0; 6] {
+            end.hardware = asked;
+        }
+        end.link = match known.filter(|known| is_same_link(known, end)) {
+            Some(known) => known.link.clone(),
+            None => self.new_end(own.as_ref()),
+        };
+        Ok(())
+    }
+
+    fn is_overlay(&self, network: Option<NetworkId>) -> bool {
+        network.and_then(|id| self.planner.network(id)).is_some()
+    }
+
+    fn check_free(
+        &self,
+        network: &LocalNetwork,
+        end: &LocalLink,
+        known: Option<&LocalLink>,
+    ) -> Result<(), Fault> {
+        if end.hardware != [0; 6] && !devices::has_own_hardware(network) {
+            let message = format!(
+                "interfaces on network {} have the address of its parent",
+                network.spec.name
+            );
+            return Err(Fault::invalid("--mac-address", message));
+        }
+        for address in end.addresses() {
+            let is_own = known.is_some_and(|known| known.addresses().any(|own| own == address));
+            if !is_own && (!network.may_hold(address) || self.holder(network.id, address).is_some())
+            {
+                return Err(Fault::new(ErrorCode::PermissionDenied, "Address already in use"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Gives each link the name that was asked for, or that it has, or the first free `ethN`.
+fn name_interfaces(plan: &mut LocalContainer, known: &LocalContainer) -> Result<(), Fault> {
+    for end in plan.links.iter_mut().filter(|end| end.interface.is_empty()) {
+        end.interface =
+            known.link(end.network).map(|known| known.interface.clone()).unwrap_or_default();
+    }
+    for at in 0..plan.links.len() {
+        let name = plan.links[at].interface.as_str();
+        if name.is_empty() {
+            plan.links[at].interface = free_interface(plan);
+        } else if ["lo", MESH_INTERFACE].contains(&name)
+            || plan.links[..at].iter().any(|end| end.interface == name)
+        {
+            let message = format!("the container has an interface {name} already");
+            return Err(Fault::new(ErrorCode::Conflict, message));
+        }
+    }
+    Ok(())
+}
+
+/// `true` if the kernel holds the same for both; names and priorities may differ.
+pub(super) fn is_same_link(a: &LocalLink, b: &LocalLink) -> bool {
+    (a.network, &a.interface, a.v4, a.v6, a.hardware)
+        == (b.network, &b.interface, b.v4, b.v6, b.hardware)
+        && a.options.link_local == b.options.link_local
+        && a.options.sysctls == b.options.sysctls
+}

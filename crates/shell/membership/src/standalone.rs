@@ -1,0 +1,144 @@
+//! Networks of standalone containers, for whoever keeps the containers.
+//!
+//! Owns: finding a network here or in the cluster, and the order of managers and data path.
+//! Does not know: containers, what is stored of them.
+//! Invariant: one change of a container at a time; managers are needed only for something new on
+//! a network of the cluster.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, Weak};
+
+use datapath::{AskedBy, LocalContainer};
+use node_network::{Endpoint, NetworkFacts, PortRequest, StandaloneNetwork, Target};
+use ports::network::ContainerSetup;
+use tokio::sync::{Mutex, OwnedMutexGuard};
+use tokio::time::timeout;
+use types::{ErrorCode, Fault, NetworkId};
+
+use crate::guests::{connections, late};
+use crate::own_networks::{CONNECT_MAX, failed, is_final};
+use crate::{Node, join};
+
+/// One lock for each container that is being changed.
+#[derive(Default)]
+pub(super) struct Turns(std::sync::Mutex<BTreeMap<String, Weak<Mutex<()>>>>);
+
+impl Turns {
+    pub(super) fn of(&self, id: &str) -> Arc<Mutex<()>> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, lock| lock.strong_count() > 0);
+        let lock = all.get(id).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert(id.to_owned(), Arc::downgrade(&lock));
+        lock
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.values().all(|lock| lock.strong_count() == 0)
+    }
+
+    async fn take(&self, id: &str) -> OwnedMutexGuard<()> {
+        self.of(id).lock_owned().await
+    }
+}
+
+impl Node {
+    /// Makes the container's network namespace, or brings the one that is there to this state;
+    /// addresses and chosen ports are kept. On a failure all is as before.
+    pub async fn attach_standalone(
+        &self,
+        wanted: &StandaloneNetwork,
+    ) -> Result<ContainerSetup, Fault> {
+        let _turn = self.turns.take(&wanted.id).await;
+        let known = self.network.standalone(&wanted.id).unwrap_or_default();
+        let mut targets = Vec::new();
+        for endpoint in &wanted.endpoints {
+            targets.push(match joined(&known, &endpoint.network) {
+                Some(target) => target,
+                None => self.find_target(&endpoint.network).await?,
+            });
+        }
+        let mut outline = self.network.outline(wanted, &targets)?;
+        let is_guest = !connections(&outline).is_empty();
+        let leaves = connections(&known)
+            .iter()
+            .any(|one| outline.link(Some(one.attachment.network)).is_none());
+        let attached = match self.admit(&wanted.id, &known, &mut outline).await {
+            Ok(()) => self.network.attach_standalone(wanted, outline).await,
+            Err(fault) => Err(fault),
+        };
+        if leaves || (is_guest && attached.is_err()) {
+            self.report_guest(&wanted.id).await;
+        }
+        attached
+    }
+
+    /// Removes the container's namespace. Managers that do not answer soon learn of it later.
+    pub async fn detach_standalone(&self, id: &str) -> Result<(), Fault> {
+        let _turn = self.turns.take(id).await;
+        let known = self.network.standalone(id).unwrap_or_default();
+        self.network.detach_standalone(id).await?;
+        if !connections(&known).is_empty() {
+            self.report_guest(id).await;
+        }
+        Ok(())
+    }
+
+    /// Ids of the standalone containers that have a namespace.
+    pub fn standalone_attachments(&self) -> Vec<String> {
+        self.network.standalone_ids()
+    }
+
+    /// Networks and ports of an attached container, standalone or a task's.
+    pub fn network_facts(&self, id: &str) -> Option<NetworkFacts> {
+        self.network.facts(id)
+    }
+
+    /// Id and name of the network that a user means, of this node or of its cluster.
+    pub async fn resolve_network(&self, text: &str) -> Result<(NetworkId, String), Fault> {
+        self.find_target(text).await.map(|target| (target.id, target.name))
+    }
+
+    /// Refuses settings that can never work. A network that is not known here is no error.
+    pub async fn check_endpoint(&self, endpoint: &Endpoint) -> Result<(), Fault> {
+        let target = self.network.find_target(&endpoint.network).ok();
+        self.network.check_endpoint(endpoint, target.as_ref())
+    }
+
+    /// Warns of ports that other hosts will reach although this host's firewall closes them.
+    pub async fn firewall_warnings(&self, ports: &[PortRequest]) -> Vec<String> {
+        self.network.path().firewall_warnings(ports).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "published ports are not compared with the firewall");
+            Vec::new()
+        })
+    }
+
+    async fn find_target(&self, text: &str) -> Result<Target, Fault> {
+        let here = self.network.find_target(text);
+        // A name in the cluster goes before the beginning of an id here.
+        let is_exact =
+            |one: &Target| one.name.eq_ignore_ascii_case(text) || one.id.to_string() == text;
+        if here.as_ref().is_ok_and(is_exact) {
+            return here;
+        }
+        let Some((tls, managers)) = self.contact().await else { return here };
+        let found = timeout(CONNECT_MAX, join::find_network(&tls, &managers, text)).await;
+        match found.unwrap_or_else(|_| Err(late())) {
+            Ok(found) => {
+                let id = wire::id(&found.id, "network.id")?;
+                Ok(Target { id, name: found.name, of_cluster: true })
+            }
+            Err(fault) if fault.code == ErrorCode::NotFound || here.is_ok() => here,
+            Err(fault) if is_final(fault.code) => Err(fault),
+            Err(fault) => Err(failed(&fault.message)),
+        }
+    }
+}
+
+/// A network of the cluster that the container is on: it is found while no manager answers.
+fn joined(container: &LocalContainer, text: &str) -> Option<Target> {
+    container.links.iter().filter(|end| end.asked_by == AskedBy::Managers).find_map(|end| {
+        let (id, name) = (end.network?, end.options.network_name.clone());
+        (name == text || id.to_string() == text).then_some(Target { id, name, of_cluster: true })
+    })
+}

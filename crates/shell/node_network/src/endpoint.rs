@@ -1,0 +1,227 @@
+//! A standalone container's wishes for one network.
+//!
+//! Owns: finding the network on this node, and checking the wishes, in docker's words.
+//! Does not know: which addresses are free; the managers.
+//! Invariant: no text that passes has white space, and no sysctl names another interface.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use datapath::{AskedBy, LinkOptions, LocalLink};
+use ipnet::IpNet;
+use types::limits::NAMES_PER_CONTAINER_MAX;
+use types::{ErrorCode, Fault, NetworkId, is_servable_name};
+
+use crate::api::pick;
+use crate::{KnownNetwork, NodeNetwork};
+
+const IFNAME: &str = "com.docker.network.endpoint.ifname";
+const SYSCTLS: &str = "com.docker.network.endpoint.sysctls";
+/// Options outside this name space are notes for other programs, as labels are.
+const DOCKERS_OPTIONS: &str = "com.docker.network.";
+
+/// Settings of a standalone container on one network.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Endpoint {
+    /// Name or id, resolved at each attach.
+    pub network: String,
+    pub v4: Option<Ipv4Addr>,
+    pub v6: Option<Ipv6Addr>,
+    pub link_local: Vec<IpAddr>,
+    pub aliases: Vec<String>,
+    /// Names of other containers, each with an alias that only this container sees.
+    pub links: Vec<(String, String)>,
+    pub mac: Option<[u8; 6]>,
+    pub driver_options: BTreeMap<String, String>,
+    pub gateway_priority: i64,
+}
+
+/// The network that an endpoint names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    pub id: NetworkId,
+    pub name: String,
+    /// The managers have to admit a container to it.
+    pub of_cluster: bool,
+}
+
+impl NodeNetwork {
+    /// Finds a network without the managers. The node's own come first: a container stays on its
+    /// network when the node joins a cluster that has one of the same name.
+    pub fn find_target(&self, text: &str) -> Result<Target, Fault> {
+        let own = self.own.all().into_iter().filter(|network| !network.swarm);
+        let mut known: Vec<KnownNetwork> = own.map(KnownNetwork::Own).collect();
+        if !known.iter().any(|one| one.name() == text) {
+            let parts = self.parts();
+            known.extend(
+                parts.iter().flat_map(BTreeMap::values).cloned().map(KnownNetwork::Cluster),
+            );
+        }
+        let found = pick(known, text)?;
+        let of_cluster = matches!(found, KnownNetwork::Cluster(_));
+        Ok(Target { id: found.id(), name: found.name().to_owned(), of_cluster })
+    }
+
+    /// Refuses settings that can never work. `None`: the network is not known yet.
+    pub fn check_endpoint(
+        &self,
+        endpoint: &Endpoint,
+        target: Option<&Target>,
+    ) -> Result<(), Fault> {
+        let mut problems = Vec::new();
+        let asked = || endpoint.v4.map(IpAddr::V4).into_iter().chain(endpoint.v6.map(IpAddr::V6));
+        let is_predefined = target.is_some_and(|target| target.id.is_predefined());
+        if is_predefined && asked().next().is_some() {
+            problems.push(
+                "user-specified IP address is supported on user-defined networks only".into(),
+            );
+        }
+        if is_predefined && !endpoint.aliases.is_empty() {
+            problems.push(
+                "network-scoped alias is supported only for containers in user defined networks"
+                    .into(),
+            );
+        }
+        problems.extend(endpoint.problems());
+        if let Some(nets) = target.and_then(|target| self.own_nets(target.id)) {
+            let outside = asked().filter(|address| !nets.iter().any(|net| net.contains(address)));
+            problems.extend(outside.map(|address| {
+                format!("no configured subnet contains IP address {}", address.to_canonical())
+            }));
+        }
+        if target.is_some_and(|target| target.of_cluster) && !endpoint.link_local.is_empty() {
+            problems.push("link-local IP addresses are supported on local networks only".into());
+        }
+        if target.and_then(|target| self.own.get(target.id)).is_some_and(|own| own.spec.config_only)
+        {
+            problems.push("cannot create endpoint on configuration-only network".into());
+        }
+        let list = match problems.as_slice() {
+            [] => return Ok(()),
+            [one] => one.clone(),
+            all => format!("* {}", all.join("\n* ")),
+        };
+        Err(Fault::new(ErrorCode::Invalid, format!("invalid endpoint settings:\n{list}")))
+    }
+
+    /// Subnets of a network whose addresses this node gives out.
+    fn own_nets(&self, id: NetworkId) -> Option<Vec<IpNet>> {
+        match self.own.get(id) {
+            Some(own) => Some(own.nets().collect()),
+            // It has no subnet before its first container, and never one of IPv6.
+            None if id == NetworkId::BRIDGE => Some(vec![IpNet::default()]),
+            None => id.is_predefined().then(Vec::new),
+        }
+    }
+}
+
+impl Endpoint {
+    /// Faults that it has on any network.
+    fn problems(&self) -> Vec<String> {
+        let mut all = Vec::new();
+        let v6 = self.v6.filter(|v6| v6.is_unspecified() || v6.to_ipv4_mapped().is_some());
+        all.extend(v6.map(|v6| format!("invalid IPv6 address: {v6}")));
+        let routable = self.link_local.iter().filter(|address| match address {
+            IpAddr::V4(v4) => !v4.is_link_local(),
+            IpAddr::V6(v6) => !v6.is_unicast_link_local(),
+        });
+        all.extend(routable.map(|address| format!("invalid link-local IP address: {address}")));
+        let names = self.aliases.iter().chain(self.links.iter().flat_map(|(a, b)| [a, b]));
+        if names.clone().count() + self.link_local.len() > NAMES_PER_CONTAINER_MAX {
+            return vec![format!("more than {NAMES_PER_CONTAINER_MAX} names and addresses")];
+        }
+        all.extend(
+            names
+                .filter(|name| !is_servable_name(name))
+                .map(|name| format!("invalid alias: {name:?}")),
+        );
+        for (key, value) in &self.driver_options {
+            match key.as_str() {
+                IFNAME if is_interface_name(value) => {}
+                IFNAME => all.push(format!("invalid interface name: {value:?}")),
+                SYSCTLS => all.extend(value.split(',').filter_map(|one| parse_sysctl(one).err())),
+                _ if key.starts_with(DOCKERS_OPTIONS) => {
+                    all.push(format!("driver option {key} is not supported"))
+                }
+                _ => {}
+            }
+        }
+        all
+    }
+
+    /// The link that a checked endpoint asks for.
+    pub(crate) fn link(&self, target: &Target) -> LocalLink {
+        let sysctls = self.driver_options.get(SYSCTLS).into_iter().flat_map(|all| all.split(','));
+        LocalLink {
+            network: Some(target.id),
+            asked_by: if target.of_cluster { AskedBy::Managers } else { AskedBy::Node },
+            interface: self.driver_options.get(IFNAME).cloned().unwrap_or_default(),
+            link: String::new(),
+            v4: self.v4,
+            v6: self.v6,
+            hardware: self.mac.unwrap_or_default(),
+            aliases: self.aliases.clone(),
+            options: LinkOptions {
+                network_name: target.name.clone(),
+                gateway_priority: self.gateway_priority,
+                link_local: self.link_local.clone(),
+                peer_aliases: self.links.clone(),
+                sysctls: sysctls.filter_map(|one| parse_sysctl(one).ok()).collect(),
+            },
+        }
+    }
+}
+
+fn is_interface_name(name: &str) -> bool {
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
+    (1..16).contains(&name.len())
+        && name.bytes().all(allowed)
+        && ![".", "..", "all", "default"].contains(&name)
+}
+
+/// Turns `net.ipv4.conf.IFNAME.forwarding=1` into a path below `/proc/sys` and a value.
+fn parse_sysctl(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').unwrap_or((text, ""));
+    let is_word = |word: &str| {
+        !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+    };
+    match name.split('.').collect::<Vec<_>>()[..] {
+        // Docker's command turns the whole option into lower case.
+        ["net", family @ ("ipv4" | "ipv6" | "mpls"), group, "IFNAME" | "ifname", switch]
+            if is_word(group) && is_word(switch) && is_servable_name(value) =>
+        {
+            Ok((format!("net/{family}/{group}/IFNAME/{switch}"), value.to_owned()))
+        }
+        _ => {
+            Err(format!("unrecognised network interface sysctl '{text}'; write net.X.Y.IFNAME.Z=V"))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bent_sysctl_is_refused_or_stays_with_its_interface() {
+        let good = "net.ipv4.conf.ifname.log_martians=1";
+        assert_eq!(
+            parse_sysctl(good),
+            Ok(("net/ipv4/conf/IFNAME/log_martians".into(), "1".into()))
+        );
+        let (mut ids, pieces) = (base::IdSource::new(30), ["/", "..", ".", " ", "\n", "=", "x"]);
+        for _ in 0..5_000 {
+            let mut text = good.to_owned();
+            for _ in 0..=ids.below(2) {
+                text.insert_str(
+                    ids.below(text.len() as u64 + 1) as usize,
+                    pieces[ids.below(7) as usize],
+                );
+            }
+            let Ok((path, value)) = parse_sysctl(&text) else { continue };
+            let parts: Vec<&str> = path.split('/').collect();
+            assert!(matches!(parts[..], ["net", "ipv4", _, "IFNAME", _]), "{text:?}");
+            assert!(!path.contains(['.', ' ', '\n']) && !value.contains([' ', '\n']), "{text:?}");
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The networks, addresses and ports that a container has now.
+//!
+//! Owns: their view. Does not know: what was asked for.
+//! Invariant: reading waits neither for the kernel nor for the managers.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use datapath::LocalLink;
+use ipnet::IpNet;
+use types::{Family, HostPort, NetworkId};
+
+use crate::NodeNetwork;
+
+/// Network state of a running container.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NetworkFacts {
+    pub netns: PathBuf,
+    pub endpoints: Vec<EndpointFacts>,
+    /// An empty `host` stands for all addresses of both families.
+    pub ports: Vec<HostPort>,
+}
+
+/// A running container on one network.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EndpointFacts {
+    pub network: NetworkId,
+    pub network_name: String,
+    pub endpoint_id: String,
+    /// Empty where the container has none of its own.
+    pub mac: String,
+    /// Addresses with their prefix lengths.
+    pub v4: Option<(IpAddr, u8)>,
+    pub v6: Option<(IpAddr, u8)>,
+    pub gateway4: Option<IpAddr>,
+    pub gateway6: Option<IpAddr>,
+}
+
+impl NodeNetwork {
+    /// `None`: the container is not attached.
+    pub fn facts(&self, id: &str) -> Option<NetworkFacts> {
+        let container = self.path.container(id)?;
+        let bare = LocalLink { network: container.linkless, ..LocalLink::default() };
+        let ends = container.links.iter().chain([&bare]);
+        Some(NetworkFacts {
+            netns: self.path.netns(id),
+            endpoints: ends.filter_map(|end| self.endpoint_facts(id, end)).collect(),
+            ports: datapath::chosen_ports(&container),
+        })
+    }
+
+    fn endpoint_facts(&self, id: &str, end: &LocalLink) -> Option<EndpointFacts> {
+        let network = end.network?;
+        let own = self.own.get(network);
+        let part = self.parts().as_ref().and_then(|parts| parts.get(&network).cloned());
+        let (network_name, nets): (String, Vec<IpNet>) = match (&own, part) {
+            (Some(own), _) => (own.spec.name.clone(), own.nets().collect()),
+            (None, Some(part)) => (part.name, part.subnets.iter().map(|(net, _)| *net).collect()),
+            _ if network == NetworkId::HOST => ("host".into(), Vec::new()),
+            _ if network == NetworkId::NONE => ("none".into(), Vec::new()),
+            // The managers have not been heard since the daemon's start.
+            _ if end.options.network_name.is_empty() => (network.to_string(), Vec::new()),
+            _ => (end.options.network_name.clone(), Vec::new()),
+        };
+        let prefixed = |address: IpAddr| {
+            let net = nets.iter().find(|net| net.contains(&address)).copied();
+            (address, net.unwrap_or_else(|| address.into()).prefix_len())
+        };
+        Some(EndpointFacts {
+            network,
+            network_name,
+            endpoint_id: types::endpoint_id(id, network),
+            mac: mac_text(end.hardware),
+            v4: end.v4.map(|v4| prefixed(v4.into())),
+            v6: end.v6.map(|v6| prefixed(v6.into())),
+            gateway4: own.as_ref().and_then(|own| own.gateway(Family::V4)),
+            gateway6: own.as_ref().and_then(|own| own.gateway(Family::V6)),
+        })
+    }
+}
+
+pub(crate) fn mac_text(hardware: [u8; 6]) -> String {
+    match hardware == [0; 6] {
+        true => String::new(),
+        false => hardware.map(|byte| format!("{byte:02x}")).join(":"),
+    }
+}

@@ -1,0 +1,230 @@
+//! Attaching and detaching standalone containers.
+//!
+//! Owns: the order of data path, ports and names, and taking back what was half done.
+//! Does not know: the managers; addresses on the cluster's networks come with the request.
+//! Invariant: when a call returns, names resolve and ports answer, or all is as it was before.
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use base::chain;
+use datapath::{AskedBy, LocalContainer, LocalLink, PortRequest, Standalone};
+use ports::network::ContainerSetup;
+use types::limits::NETWORKS_PER_CONTAINER_MAX;
+use types::{DnsConfig, ErrorCode, Fault, NetworkId, is_servable_name};
+
+use crate::facts::mac_text;
+use crate::{Endpoint, NodeNetwork, Target, host_resolvers, networks_of};
+
+/// Network settings of a standalone container.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StandaloneNetwork {
+    pub id: String,
+    pub name: String,
+    pub hostname: String,
+    pub domainname: String,
+    /// The first is the primary one. Empty: the loopback only.
+    pub endpoints: Vec<Endpoint>,
+    pub ports: Vec<PortRequest>,
+    /// Lines for `/etc/hosts`, as `name:address`.
+    pub hosts: Vec<String>,
+    pub dns: DnsConfig,
+}
+
+impl NodeNetwork {
+    /// The standalone container with this id, if it is attached.
+    pub fn standalone(&self, id: &str) -> Option<LocalContainer> {
+        self.path.container(id).filter(|container| container.standalone)
+    }
+
+    pub fn standalone_ids(&self) -> Vec<String> {
+        let all = self.path.containers().into_iter();
+        all.filter(|(_, container)| container.standalone).map(|(id, _)| id).collect()
+    }
+
+    /// Checks the settings and turns them into links; `targets` has the network of each endpoint.
+    pub fn outline(
+        &self,
+        wanted: &StandaloneNetwork,
+        targets: &[Target],
+    ) -> Result<LocalContainer, Fault> {
+        check_together(&wanted.name, targets, self.standalone(&wanted.id).as_ref())?;
+        let DnsConfig { nameservers, search, options: dns_options } = wanted.dns.clone();
+        let mut words = nameservers.iter().chain(&search).chain(&dns_options);
+        if let Some(word) = words.find(|word| !is_servable_name(word)) {
+            return Err(Fault::new(ErrorCode::Invalid, format!("invalid DNS setting {word:?}")));
+        }
+        let short = format!("{:.12}", types::container_id_of(&wanted.id));
+        let mut names = vec![wanted.name.clone(), short, wanted.hostname.clone()];
+        names.retain(|name| is_servable_name(name));
+        names.dedup();
+        let mut outline =
+            LocalContainer { names, nameservers, search, dns_options, ..LocalContainer::default() };
+        for (endpoint, target) in wanted.endpoints.iter().zip(targets) {
+            self.check_endpoint(endpoint, Some(target))?;
+            if let Some(mac) = endpoint.mac.filter(|mac| mac[0] & 1 == 1).map(mac_text) {
+                let message = format!(
+                    "error setting interface MAC to {mac:?}: cannot assign requested address"
+                );
+                return Err(Fault::new(ErrorCode::Internal, message));
+            }
+            match target.id {
+                NetworkId::HOST | NetworkId::NONE => outline.linkless = Some(target.id),
+                _ => outline.links.push(endpoint.link(target)),
+            }
+        }
+        Ok(outline)
+    }
+
+    /// Brings a container to its outline. Calls for one container must not overlap.
+    pub async fn attach_standalone(
+        &self,
+        wanted: &StandaloneNetwork,
+        outline: LocalContainer,
+    ) -> Result<ContainerSetup, Fault> {
+        let id = &wanted.id;
+        let mut hosts = datapath::extra_hosts(&wanted.hosts, self.path.host_gateway())
+            .map_err(|error| Fault::invalid("--add-host", error.to_string()))?;
+        self.ensure_local(networks_of(&outline).collect()).await?;
+        let before = self.standalone(id);
+        let request =
+            Standalone { id: id.clone(), container: outline, ports: wanted.ports.clone() };
+        let (container, host) =
+            tokio::join!(self.path.attach_standalone(request), host_resolvers());
+        let container = container?;
+        if let Err(fault) = self.publish(id, before.as_ref(), &container, &host).await {
+            if let Err(fault) = self.take_back(wanted, before).await {
+                tracing::warn!(container.id = id, %fault, "a failed attachment is not taken back");
+            }
+            return Err(fault);
+        }
+        hosts.extend(self.host_lines(wanted, &container).await);
+        let resolv_conf = match container.linkless {
+            Some(NetworkId::HOST) => netd::direct_resolv_conf(&host, &wanted.dns),
+            _ => netd::resolv_conf(&host, &wanted.dns),
+        };
+        let (netns, host_ports) = (self.path.netns(id), datapath::chosen_ports(&container));
+        Ok(ContainerSetup { netns, hosts, resolv_conf: Some(resolv_conf), host_ports })
+    }
+
+    /// Reserves the container's ports, serves names to it, and gives out its own.
+    async fn publish(
+        &self,
+        id: &str,
+        before: Option<&LocalContainer>,
+        container: &LocalContainer,
+        host: &str,
+    ) -> Result<(), Fault> {
+        if container.linkless == Some(NetworkId::HOST) {
+            return Ok(());
+        }
+        if before.map_or(&[][..], |before| &before.host_ports) != container.host_ports {
+            self.reserve_for(container).await?;
+        }
+        let (port, ()) = tokio::join!(self.serve(id, container, host), self.tell_names());
+        self.path.set_resolver(id, port.map_err(internal)?).await.map_err(internal)
+    }
+
+    async fn reserve_for(&self, container: &LocalContainer) -> Result<(), Fault> {
+        let failed = || Fault::new(ErrorCode::Internal, "ports of the host cannot be reserved");
+        let held = self.reserve().await.ok_or_else(failed)?.into_iter().find(|held| {
+            let mut own = container.host_ports.iter();
+            own.any(|own| {
+                (own.protocol, own.published, own.host.parse().ok())
+                    == (held.protocol, held.port, held.address)
+            })
+        });
+        let Some(held) = held else { return Ok(()) };
+        let at = SocketAddr::new(held.address.unwrap_or(Ipv4Addr::UNSPECIFIED.into()), held.port);
+        let protocol = held.protocol.name();
+        let message = format!("failed to bind host port {at}/{protocol}: address already in use");
+        Err(Fault::new(ErrorCode::Internal, message))
+    }
+
+    async fn take_back(
+        &self,
+        wanted: &StandaloneNetwork,
+        before: Option<LocalContainer>,
+    ) -> Result<(), Fault> {
+        let Some(mut container) = before else { return self.detach_standalone(&wanted.id).await };
+        container.links.retain(|end| end.network.is_some());
+        let ports = if container.host_ports.is_empty() { Vec::new() } else { wanted.ports.clone() };
+        self.path.attach_standalone(Standalone { id: wanted.id.clone(), container, ports }).await?;
+        self.tell_names().await;
+        self.serve_again(&wanted.id).await.map_err(internal)
+    }
+
+    /// Removes the container's namespace; its names, addresses and ports are free afterwards.
+    pub async fn detach_standalone(&self, id: &str) -> Result<(), Fault> {
+        let Some(container) = self.standalone(id) else { return Ok(()) };
+        // First: after a crash in between nobody would know that netd still holds the namespace.
+        let released = self.stop_serving(id).await;
+        self.path.detach_standalone(id).await?;
+        self.tell_names().await;
+        if !container.host_ports.is_empty() {
+            self.reserve().await;
+        }
+        released.map_err(internal)
+    }
+
+    /// Takes a container off all networks of the cluster but those in `kept`.
+    pub async fn part_from_cluster(&self, id: &str, kept: Vec<NetworkId>) -> Result<(), Fault> {
+        let leaves = move |end: &LocalLink| {
+            end.asked_by == AskedBy::Managers && end.network.is_some_and(|id| !kept.contains(&id))
+        };
+        if !self.standalone(id).is_some_and(|container| container.links.iter().any(&leaves)) {
+            return Ok(());
+        }
+        self.path.part_standalone(id, leaves).await?;
+        self.release_of_cluster().await;
+        self.serve_again(id).await.map_err(internal)
+    }
+}
+
+/// Refuses networks that a container cannot be on at once, or come to from where it is.
+fn check_together(
+    name: &str,
+    targets: &[Target],
+    known: Option<&LocalContainer>,
+) -> Result<(), Fault> {
+    let has = |id| targets.iter().any(|target| target.id == id);
+    let was_on_host = known.map(|known| known.linkless == Some(NetworkId::HOST));
+    let twice = targets.iter().enumerate().find(|(at, one)| targets[..*at].contains(one));
+    let (code, message) = if let Some((_, Target { name: network, .. })) = twice {
+        (
+            ErrorCode::PermissionDenied,
+            format!("endpoint with name {name} already exists in network {network}"),
+        )
+    } else if has(NetworkId::HOST) && (targets.len() > 1 || was_on_host == Some(false)) {
+        let message = match targets[0].id == NetworkId::HOST && was_on_host != Some(false) {
+            true => {
+                "container sharing network namespace with another container or host cannot be \
+                     connected to any other network"
+            }
+            false => {
+                "cannot connect container to host network - container must be created in \
+                      host network mode"
+            }
+        };
+        (ErrorCode::Invalid, message.to_owned())
+    } else if !has(NetworkId::HOST) && was_on_host == Some(true) {
+        let message = "cannot disconnect container from host network - container was created in \
+                       host network mode";
+        (ErrorCode::Invalid, message.to_owned())
+    } else if has(NetworkId::NONE) && targets.len() > 1 {
+        let message = "container cannot be connected to multiple networks with one of the \
+                       networks in private (none) mode";
+        (ErrorCode::Invalid, message.to_owned())
+    } else if targets.len() > NETWORKS_PER_CONTAINER_MAX {
+        (
+            ErrorCode::Invalid,
+            format!("a container is on at most {NETWORKS_PER_CONTAINER_MAX} networks"),
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Fault::new(code, message))
+}
+
+fn internal(error: impl std::error::Error + 'static) -> Fault {
+    Fault::new(ErrorCode::Internal, chain(&error).to_string())
+}
