@@ -3,69 +3,36 @@
 //! Owns: its phase, and its connection to the shim.
 //! Does not know: images; how a container is made.
 //! Invariant: the phase only moves forward (created, starting, running, ended), and "lost" is said
-//! only when the shim's lock is free and there is no exit record.
+//! only when the shim's lock is free and there is no exit record. The next run of a standalone
+//! container is another `Container` with the same id and the same [`Shared`].
+
+mod events;
 
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use base::Timestamp;
 use ports::runtime::{ContainerState, Exit, HealthCounts, MountedDataFile, RuntimeError};
-use serde::{Deserialize, Serialize};
 use shim::cgroup::Cgroups;
-use shim::files::{self, ExitRecord, StateRecord};
+use shim::files::{self, StateRecord};
 use shim::proto::{
     DataFilePiece, Decoder, FailureKind, HealthReport, PIECE_BYTES_MAX, Report, Request,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
-use types::LogDriver;
 
+use crate::Inner;
 use crate::binary::ShimBinary;
-use crate::facts::DisplayFacts;
 use crate::fail::{blocking, io_failed, refused};
-use crate::traces::{exit_phase, shim_has_ended, try_lock};
-
-/// Record that the daemon must keep of a container.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ContainerRecord {
-    pub(crate) format: u32,
-    pub(crate) id: String,
-    pub(crate) name: String,
-    pub(crate) image_id: String,
-    /// Diff ids, held for as long as the container is there.
-    pub(crate) layers: Vec<String>,
-    pub(crate) stop_signal: i32,
-    pub(crate) cgroup: PathBuf,
-    /// Nothing of a container runs in another boot than that of its creation.
-    pub(crate) boot_id: String,
-    pub(crate) created_at_ms: u64,
-    #[serde(default, skip_serializing_if = "DisplayFacts::is_empty")]
-    pub(crate) shown: DisplayFacts,
-    /// Volumes that it has by name, and those that go with it.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) volumes: Vec<String>,
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) own_volumes: Vec<String>,
-    /// Zero: nobody looks whether it works.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) health_retries: u32,
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub(crate) tty: bool,
-    /// Where its output is sent, too.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) log_driver: Option<LogDriver>,
-}
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
-}
+use crate::record::ContainerRecord;
+use crate::traces::{read_exit, read_start, shim_has_ended, try_lock};
 
 /// Where a container is, with what only the daemon needs to know.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,6 +57,10 @@ impl Phase {
         matches!(self, Self::Exited(_) | Self::Failed { .. } | Self::Lost)
     }
 
+    pub(crate) fn is_alive(&self) -> bool {
+        matches!(self, Self::Starting | Self::Running { .. })
+    }
+
     pub(crate) fn state(&self) -> ContainerState {
         match self {
             Self::Created | Self::Starting => ContainerState::Created,
@@ -102,6 +73,21 @@ impl Phase {
     }
 }
 
+/// Parts of a container that all its runs have in common.
+#[derive(Debug, Default)]
+pub(crate) struct Shared {
+    /// One start, stop, removal or change of its files at a time.
+    pub(crate) turn: Arc<tokio::sync::Mutex<()>>,
+    /// Held while its layer must not be mounted anew; taken before `turn`.
+    pub(crate) layer: Arc<tokio::sync::Mutex<()>>,
+    /// Held while its output is sent to a log driver.
+    pub(crate) forwarding: tokio::sync::Mutex<()>,
+    /// Held while its settings are written.
+    pub(crate) saving: Mutex<()>,
+    /// The name that counts: that in a run's record is the one at its beginning.
+    pub(crate) name: Mutex<String>,
+}
+
 /// A container of this daemon instance.
 #[derive(Debug)]
 pub(crate) struct Container {
@@ -109,9 +95,18 @@ pub(crate) struct Container {
     pub(crate) dir: PathBuf,
     pub(crate) run_dir: PathBuf,
     cgroups: Cgroups,
-    phase: watch::Sender<Phase>,
-    /// One start, stop or removal at a time.
-    pub(crate) turn: tokio::sync::Mutex<()>,
+    runtime: Weak<Inner>,
+    /// Of a program that joins a container: that container.
+    joins: Option<Arc<Container>>,
+    phase: Mutex<Phase>,
+    /// The phase for those who wait, set once the event of its change has been told.
+    announced: watch::Sender<Phase>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) started_at: OnceLock<Timestamp>,
+    /// Checks that ended before this time were reported by an earlier daemon.
+    known_since_ms: u64,
+    /// Copy of the freezer's state, which only this daemon changes.
+    paused: AtomicBool,
     control: Mutex<Option<mpsc::Sender<Request>>>,
     /// Secrets and configs, until its start.
     pub(crate) given: Mutex<Vec<MountedDataFile>>,
@@ -124,30 +119,92 @@ pub(crate) struct Container {
 }
 
 impl Container {
-    pub(crate) fn new(
-        record: ContainerRecord,
-        dir: PathBuf,
-        run_dir: PathBuf,
-        cgroups: Cgroups,
-        phase: Phase,
-    ) -> Self {
+    pub(crate) fn new(inner: &Arc<Inner>, record: ContainerRecord, phase: Phase) -> Self {
+        let dir = inner.container_dir(&record.id);
+        let started_at = match phase {
+            Phase::Created => None,
+            Phase::Running { started_at, .. } => Some(started_at),
+            _ => read_start(&record, &dir),
+        };
+        let paused =
+            matches!(phase, Phase::Running { .. }) && inner.cgroups.is_frozen(&record.cgroup);
         Self {
-            record,
             dir,
-            run_dir,
-            cgroups,
-            phase: watch::Sender::new(phase),
-            turn: tokio::sync::Mutex::new(()),
+            run_dir: inner.container_run_dir(&record.id),
+            cgroups: inner.cgroups.clone(),
+            runtime: Arc::downgrade(inner),
+            joins: None,
+            phase: Mutex::new(phase.clone()),
+            announced: watch::Sender::new(phase),
+            shared: Arc::new(Shared { name: Mutex::new(record.name.clone()), ..Shared::default() }),
+            started_at: started_at.map(OnceLock::from).unwrap_or_default(),
+            known_since_ms: crate::now_ms(),
+            paused: AtomicBool::new(paused),
             control: Mutex::new(None),
             given: Mutex::new(Vec::new()),
             lease: AtomicU64::new(0),
             checks: watch::Sender::new(Vec::new()),
-            features: AtomicU32::new(0),
+            // No shim of the first release has a standalone container.
+            features: AtomicU32::new(u32::from(record.standalone().is_some())),
+            record,
         }
     }
 
+    /// A program that is to join this container.
+    pub(crate) fn joining(self: &Arc<Self>, inner: &Arc<Inner>, record: ContainerRecord) -> Self {
+        let [dir, run_dir] = [&self.dir, &self.run_dir].map(|at| at.join("execs").join(&record.id));
+        Self {
+            dir,
+            run_dir,
+            joins: Some(Arc::clone(self)),
+            ..Self::new(inner, record, Phase::Created)
+        }
+    }
+
+    pub(crate) fn next_run(&self, inner: &Arc<Inner>, record: ContainerRecord) -> Self {
+        Self { shared: Arc::clone(&self.shared), ..Self::new(inner, record, Phase::Created) }
+    }
+
+    /// `true` if a later run has taken its place.
+    pub(crate) fn is_replaced(&self) -> bool {
+        let current = self.runtime.upgrade().and_then(|inner| inner.container(&self.record.id));
+        current.is_some_and(|current| !std::ptr::eq(&*current, self))
+    }
+
     pub(crate) fn phase(&self) -> Phase {
-        self.phase.borrow().clone()
+        self.phase.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn name(&self) -> String {
+        self.shared.name.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.paused.load(Ordering::Relaxed) && !self.phase().has_ended()
+    }
+
+    /// Blocks.
+    pub(crate) fn freeze(&self) -> Result<(), RuntimeError> {
+        let group = &self.record.cgroup;
+        self.cgroups
+            .freeze(group, FREEZE_LIMIT)
+            .map_err(io_failed("pause the container", group))?;
+        self.paused.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Lets a paused container go on, also so that it takes a signal.
+    pub(crate) fn thaw(&self) -> Result<(), RuntimeError> {
+        let group = &self.record.cgroup;
+        if self.is_paused()
+            && let Err(error) = self.cgroups.thaw(group)
+            // On v2 it can be killed while it is frozen, and its group be gone.
+            && self.cgroups.is_frozen(group)
+        {
+            return Err(io_failed("unpause the container", group)(error));
+        }
+        self.paused.store(false, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Where it is, with its health.
@@ -163,7 +220,7 @@ impl Container {
     pub(crate) fn running(&self, step: &'static str) -> Result<u32, RuntimeError> {
         match self.phase() {
             Phase::Running { pid, .. } => Ok(pid),
-            _ => Err(refused(step, format!("container {} is not running", self.record.name))),
+            _ => Err(refused(step, format!("container {} is not running", self.name()))),
         }
     }
 
@@ -204,7 +261,7 @@ impl Container {
 
     /// Waits until `reached` holds.
     pub(crate) async fn wait_for(&self, reached: impl FnMut(&Phase) -> bool) -> Phase {
-        let mut receiver = self.phase.subscribe();
+        let mut receiver = self.announced.subscribe();
         match receiver.wait_for(reached).await {
             Ok(phase) => phase.clone(),
             // The sender lives as long as `self`.
@@ -212,10 +269,12 @@ impl Container {
         }
     }
 
-    /// Executes the shim and follows it. Returns when it has been spawned.
+    /// Executes the shim and follows it. Returns when it has been spawned. The output is held
+    /// until so many `readers` have attached.
     pub(crate) async fn launch(
         self: &Arc<Self>,
         binary: &Arc<ShimBinary>,
+        readers: usize,
     ) -> Result<(), RuntimeError> {
         let (ours, theirs) = UnixStream::pair()
             .and_then(|(a, b)| Ok((a, b.into_std()?)))
@@ -228,10 +287,10 @@ impl Container {
         drop(tokio::task::spawn_blocking(move || cgroups.expect_moves()));
         let child = blocking("start the shim", move || {
             let _inside = runtime.enter();
-            this.spawn_shim(&binary, theirs)
+            this.spawn_shim(&binary, theirs, readers)
         })
         .await?;
-        self.phase.send_replace(Phase::Starting);
+        self.advance(Phase::Starting);
         let given = std::mem::take(&mut *self.given.lock().unwrap_or_else(PoisonError::into_inner));
         let mut ours = ours;
         if !given.is_empty() {
@@ -253,6 +312,7 @@ impl Container {
         &self,
         binary: &ShimBinary,
         control: std::os::unix::net::UnixStream,
+        readers: usize,
     ) -> Result<tokio::process::Child, RuntimeError> {
         let step = io_failed("start the shim", &self.run_dir);
         let lock = try_lock(&self.run_dir.join(files::LOCK))
@@ -271,6 +331,7 @@ impl Container {
             .arg(&self.dir)
             .env_clear()
             .env(shim::LEASE_VARIABLE, self.lease.load(Ordering::Relaxed).to_string())
+            .env(shim::READERS_VARIABLE, readers.to_string())
             .envs(shim::open_files::variable())
             .current_dir("/")
             .stdin(std::os::fd::OwnedFd::from(control))
@@ -292,10 +353,10 @@ impl Container {
     }
 
     /// Sends a request, also when the connection is just being made anew. Gives up when the
-    /// container has ended or after [`REQUEST_LIMIT`]; whoever asks waits for the effect anyway.
+    /// container does not run or after [`REQUEST_LIMIT`]; whoever asks waits for the effect anyway.
     pub(crate) async fn request(&self, request: Request) {
         let deadline = tokio::time::Instant::now() + REQUEST_LIMIT;
-        while !self.phase().has_ended() && tokio::time::Instant::now() < deadline {
+        while self.phase().is_alive() && tokio::time::Instant::now() < deadline {
             let sender = self.control.lock().unwrap_or_else(PoisonError::into_inner).clone();
             if let Some(sender) = sender
                 && sender.send(request.clone()).await.is_ok()
@@ -392,18 +453,7 @@ impl Container {
                 self.features.store(features, Ordering::Relaxed);
                 return;
             }
-            Report::Health(report) => {
-                self.checks.send_modify(|checks| {
-                    // A new connection is told the last ones again.
-                    if checks.last().is_none_or(|last| last.began_ms < report.began_ms) {
-                        checks.push(report);
-                    }
-                    if checks.len() > CHECKS_KEPT {
-                        checks.remove(0);
-                    }
-                });
-                return;
-            }
+            Report::Health(report) => return self.add_check(report),
             Report::Output { .. } | Report::Lagged { .. } => return,
             Report::Started { pid, at_ms, .. } => {
                 Phase::Running { pid, started_at: Timestamp(at_ms) }
@@ -429,31 +479,14 @@ impl Container {
         }
     }
 
-    fn advance(&self, next: Phase) {
-        self.phase.send_if_modified(|phase| {
-            let forward = !phase.has_ended() && *phase != next;
-            if forward {
-                *phase = next;
-            }
-            forward
-        });
-    }
-
     /// Takes over what a record on disk says; `false` when there is none.
     fn read_exit(&self) -> bool {
-        for dir in [&self.dir, &self.run_dir] {
-            match files::read_record::<ExitRecord>(&dir.join(files::EXIT)) {
-                Ok(Some(record)) => {
-                    self.advance(exit_phase(record));
-                    return true;
-                }
-                Ok(None) => {}
-                Err(error) => {
-                    tracing::warn!(task.id = %self.record.id, %error, "unreadable exit record");
-                }
-            }
+        let Some(phase) = read_exit(&self.record, &self.dir, &self.run_dir) else { return false };
+        if let Some(at) = read_start(&self.record, &self.dir) {
+            self.started_at.get_or_init(|| at);
         }
-        false
+        self.advance(phase);
+        true
     }
 
     fn lock_is_free(&self) -> bool {
@@ -477,11 +510,6 @@ impl Container {
         if let Err(error) = killed.await {
             tracing::error!(task.id = %self.record.id, %error, "processes of a lost container");
         }
-        self.advance(Phase::Lost);
-    }
-
-    /// The container is no more: whoever still waits for it or follows its output stops.
-    pub(crate) fn end_waiting(&self) {
         self.advance(Phase::Lost);
     }
 
@@ -554,42 +582,8 @@ const RECONNECT_PERIOD: Duration = Duration::from_millis(20);
 /// Requests on their way to one shim: a stop is two.
 const REQUESTS_MAX: usize = 16;
 
-/// Docker's.
-const CHECKS_KEPT: usize = 5;
+/// For all processes to stand still.
+const FREEZE_LIMIT: Duration = Duration::from_secs(10);
 
 /// For killed processes to be gone.
 const KILL_LIMIT: Duration = Duration::from_secs(20);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// As the first release wrote it. Never change the text; add new ones.
-    #[test]
-    fn a_recorded_container_of_format_1_is_read() {
-        let text = concat!(
-            r#"{"format":1,"id":"t1","name":"web.1.t1","image_id":"sha256:11","#,
-            r#""layers":["sha256:22"],"stop_signal":15,"cgroup":"/shoal/i0/t1","#,
-            r#""boot_id":"b0","created_at_ms":1767225600000}"#
-        );
-        let record = ContainerRecord {
-            format: 1,
-            id: "t1".into(),
-            name: "web.1.t1".into(),
-            image_id: "sha256:11".into(),
-            layers: vec!["sha256:22".into()],
-            stop_signal: 15,
-            cgroup: "/shoal/i0/t1".into(),
-            boot_id: "b0".into(),
-            created_at_ms: 1_767_225_600_000,
-            shown: DisplayFacts::default(),
-            volumes: Vec::new(),
-            own_volumes: Vec::new(),
-            health_retries: 0,
-            tty: false,
-            log_driver: None,
-        };
-        assert_eq!(serde_json::from_str::<ContainerRecord>(text).unwrap(), record);
-        assert_eq!(serde_json::to_string(&record).unwrap(), text);
-    }
-}

@@ -1,36 +1,32 @@
 //! Files copied out of containers and into them.
 //!
-//! Owns: reaching a container's file tree from outside, and docker's rules for names.
+//! Owns: docker's rules for names, links and owners.
 //! Does not know: the form of an archive.
 //! Invariant: no program of the container is run for it, and no path leads out of its tree.
 
-use std::collections::BTreeMap;
-use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use nix::fcntl::{OFlag, readlinkat};
 use nix::sys::stat::fstat;
+use nix::sys::statvfs::{FsFlags, fstatvfs};
 use ports::runtime::{BoxStream, RuntimeError};
 use shim::files;
 use shim::launch::Launch;
-use shim::oci::Config;
-use shim::process::ProcessIdentity;
-use shim::rootfs::{Root, open_ended};
+use shim::rootfs::{Root, resolve_user};
+use shim::view::{Access, Scope, View};
 use tokio::sync::mpsc;
 
-use crate::container::{Container, Phase};
-use crate::fail::{blocking, invalid, io_failed, refused};
+use crate::ContainerRuntime;
+use crate::container::Container;
+use crate::fail::{blocking, invalid, refused};
 use crate::image::chunks::ChunkReader;
 use crate::image::extract::extract;
-use crate::image::tree::{Over, TreePart, write_seen};
+use crate::image::tree::{TreePart, write_seen};
 use crate::save::pieces;
-use crate::spec::inside;
-use crate::{ContainerRuntime, Inner};
 
 /// Metadata of the file, directory or link at a path of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,13 +44,7 @@ impl ContainerRuntime {
     /// Returns the metadata of the file at `path`; of a link itself, unless the path ends with a
     /// slash.
     pub async fn path_facts(&self, id: &str, path: &str) -> Result<PathFacts, RuntimeError> {
-        let (container, path) = (self.container(id)?, UserPath::new(path)?);
-        let inner = Arc::clone(&self.inner);
-        blocking("look into the container", move || {
-            let found = View::open(&inner, &container)?.find(&path).and_then(|seen| facts(&seen));
-            found.map_err(|error| path.missing(&container, &error))
-        })
-        .await
+        Ok(self.find_path(id, path).await?.2)
     }
 
     /// An archive of what is at `path`, with what is below it.
@@ -63,20 +53,15 @@ impl ContainerRuntime {
         id: &str,
         path: &str,
     ) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + use<>, RuntimeError> {
-        let (container, path) = (self.container(id)?, UserPath::new(path)?);
-        let inner = Arc::clone(&self.inner);
-        let seen = blocking("look into the container", move || {
-            let found = View::open(&inner, &container)?
-                .find(&path)
-                .and_then(|seen| facts(&seen).map(|_| seen));
-            found.map_err(|error| path.missing(&container, &error))
-        })
-        .await?;
-        Ok(pieces(Box::new(move |out| write_seen(seen, out))))
+        let (view, seen, _) = self.find_path(id, path).await?;
+        Ok(pieces(Box::new(move |out| {
+            let _mounted = view;
+            write_seen(seen, out)
+        })))
     }
 
     /// Unpacks an archive into the directory `path`. With `own`, all belongs to the user of the
-    /// container's program.
+    /// container's program, if it names one. A task's container must be running.
     pub async fn copy_in(
         &self,
         id: &str,
@@ -84,20 +69,45 @@ impl ContainerRuntime {
         own: bool,
         archive: BoxStream<io::Result<Bytes>>,
     ) -> Result<(), RuntimeError> {
-        let (container, path) = (self.container(id)?, UserPath::new(path)?);
-        container.running("copy into the container")?;
+        let (step, path) = ("copy into the container", UserPath::new(path)?);
+        let (container, layer) = self.inner.lock_layer(id).await?;
+        if container.record.standalone().is_none() {
+            container.running(step)?;
+        }
+        let view = self.view(&container, Scope::Mounts(Access::Write)).await?;
         let (sender, receiver) = mpsc::channel(PIECES_MAX);
         let fed = feed(archive, sender);
-        let unpacked = blocking("copy into the container", move || {
-            let root = open(&container)?;
-            let base = path.whole();
-            root.below(&base).map_err(|error| path.missing(&container, &error))?;
-            let owner = if own { user(&container) } else { None };
-            extract(ChunkReader::new(receiver), &root, &base, owner)
-                .map_err(|error| refused("copy into the container", error.to_string()))
+        let unpacked = blocking(step, move || {
+            // Dropped in the reverse order: the layer is unmounted before a start may mount it.
+            let _layer = layer;
+            let (view, base) = (view, path.whole());
+            let target =
+                view.root.below(&base).map_err(|error| path.missing(&container, &error))?;
+            check_writable(&view.root, &target)?;
+            let owner = if own { user(&container, &view.root) } else { Ok(None) };
+            owner
+                .and_then(|owner| extract(ChunkReader::new(receiver), &view.root, &base, owner))
+                .map_err(|error| refused(step, error.to_string()))
         });
         let ((), unpacked) = tokio::join!(fed, unpacked);
         unpacked
+    }
+
+    async fn find_path(
+        &self,
+        id: &str,
+        path: &str,
+    ) -> Result<(View, TreePart, PathFacts), RuntimeError> {
+        let (container, path) = (self.container(id)?, UserPath::new(path)?);
+        let view = self.view(&container, Scope::Mounts(Access::Read)).await?;
+        blocking("look into the container", move || {
+            let missing = |error| path.missing(&container, &error);
+            let root = view.root.below(&path.folder).map_err(missing)?;
+            let seen = TreePart { root, from: path.name.clone(), top: path.top.clone() };
+            let facts = facts(&seen).map_err(missing)?;
+            Ok((view, seen, facts))
+        })
+        .await
     }
 }
 
@@ -134,7 +144,7 @@ impl UserPath {
     }
 
     fn missing(&self, container: &Container, error: &io::Error) -> RuntimeError {
-        let (path, name) = (self.whole().display().to_string(), &container.record.name);
+        let (path, name) = (self.whole().display().to_string(), container.name());
         match error.kind() {
             io::ErrorKind::NotFound => {
                 RuntimeError::NoContainer { id: format!("path {path} in container {name}") }
@@ -160,118 +170,28 @@ fn facts(seen: &TreePart) -> io::Result<PathFacts> {
     })
 }
 
-/// All that a container sees. Of one that has ended the layers are mounted, and its volumes and
-/// binds are looked up where they are.
-struct View {
-    root: Root,
-    /// By their targets, without the first slash.
-    mounts: Vec<(PathBuf, PathBuf)>,
-}
-
-impl View {
-    /// Blocks.
-    fn open(inner: &Inner, container: &Container) -> Result<Self, RuntimeError> {
-        let (root, mut mounts) = (open(container)?, Vec::new());
-        if !matches!(container.phase(), Phase::Running { .. }) {
-            for name in &container.record.volumes {
-                if let Some(volume) = inner.volumes.find(name)? {
-                    inner.volumes.mount(&volume)?;
-                }
-            }
-            mounts = mounts_of(container)?;
-        }
-        Ok(Self { root, mounts })
+fn check_writable(root: &Root, target: &Root) -> Result<(), RuntimeError> {
+    if !fstatvfs(target).is_ok_and(|mount| mount.flags().contains(FsFlags::ST_RDONLY)) {
+        return Ok(());
     }
-
-    fn find(self, path: &UserPath) -> io::Result<TreePart> {
-        let whole = plain(&path.whole());
-        let around = self.mounts.iter().filter(|(target, _)| whole.starts_with(target));
-        let around = around.max_by_key(|(target, _)| target.components().count()).cloned();
-        let (root, from) = match &around {
-            None => (self.root.below(&path.folder)?, path.name.clone()),
-            Some((target, source)) => match whole.strip_prefix(target) {
-                Ok(rest) if !rest.as_os_str().is_empty() => {
-                    let folder = Root::open(source)?.below(rest.parent().unwrap_or(rest))?;
-                    (folder, PathBuf::from(rest.file_name().unwrap_or_default()))
-                }
-                _ => root_and_name(source)?,
-            },
-        };
-        let inside = self.mounts.iter().filter(|(target, _)| *target != whole);
-        let inside = inside.filter_map(|(target, source)| {
-            let rest = target.strip_prefix(&whole).ok()?;
-            let (root, name) = root_and_name(source).ok()?;
-            let at = if from == Path::new(".") { rest.to_owned() } else { from.join(rest) };
-            Some(Over { at, root, name })
-        });
-        let over = inside.collect();
-        Ok(TreePart { root, from, top: path.top.clone(), over })
-    }
+    let device = |dir: &Root| fstat(dir).map(|stat| stat.st_dev);
+    let place = if device(root) == device(target) { "container rootfs" } else { "mounted volume" };
+    Err(invalid("path", format!("{place} is marked read-only")))
 }
 
-/// Target and source of what was mounted into a container, as far as it is there.
-fn mounts_of(container: &Container) -> Result<Vec<(PathBuf, PathBuf)>, RuntimeError> {
-    let step = io_failed("look into the container", &container.dir);
-    let read = |name: &str| std::fs::read(container.dir.join(name)).map_err(&step);
-    let config: Config =
-        serde_json::from_slice(&read(files::SPEC)?).map_err(|error| step(error.into()))?;
-    let launch: Launch =
-        serde_json::from_slice(&read(files::LAUNCH)?).map_err(|error| step(error.into()))?;
-    // Some were mounted by way of a folder that is empty now.
-    let volumes = launch.more.volumes.iter().filter(|volume| !volume.at.as_os_str().is_empty());
-    let volumes = volumes.map(|volume| (volume.at.clone(), volume.path.join(&volume.subpath)));
-    let shared = launch.more.shared.iter().map(|one| (one.at.clone(), one.source.clone()));
-    let by_way: BTreeMap<PathBuf, PathBuf> = volumes.chain(shared).collect();
-    let images: Vec<&PathBuf> = launch.more.images.iter().map(|image| &image.at).collect();
-    let binds = config.mounts.iter().filter(|mount| mount.kind == "bind");
-    let found = binds.filter_map(|mount| {
-        let source = PathBuf::from(&mount.source);
-        let source = by_way.get(&source).unwrap_or(&source);
-        let is_gone = images.contains(&source);
-        let source = source.canonicalize().ok().filter(|_| !is_gone)?;
-        Some((plain(&mount.destination), source))
-    });
-    Ok(found.collect())
-}
-
-/// Without slashes around it, and dots.
-fn plain(path: &Path) -> PathBuf {
-    inside(path).components().skip(1).collect()
-}
-
-/// A folder that can be opened, and the name in it: also of a file.
-fn root_and_name(source: &Path) -> io::Result<(Root, PathBuf)> {
-    match (source.parent(), source.file_name()) {
-        (Some(parent), Some(name)) => Ok((Root::open(parent)?, PathBuf::from(name))),
-        _ => Ok((Root::open(source)?, PathBuf::from("."))),
-    }
-}
-
-/// The tree as the container's program sees it, or as it left it. Blocks.
-fn open(container: &Container) -> Result<Root, RuntimeError> {
-    let step = io_failed("look into the container", &container.dir);
-    if let Phase::Running { pid, .. } = container.phase() {
-        let first = ProcessIdentity::observe(pid).map_err(&step)?;
-        let root = Root::open(Path::new(&format!("/proc/{pid}/root"))).map_err(&step)?;
-        // Only now is it sure whose root that was.
-        return match container.has_process(pid) && first.is_alive() {
-            true => Ok(root),
-            false => Err(refused("look into the container", "it has just ended")),
-        };
-    }
-    let launch = std::fs::read(container.dir.join(files::LAUNCH)).map_err(&step)?;
-    let launch: Launch = serde_json::from_slice(&launch).map_err(|error| step(error.into()))?;
-    open_ended(&launch.layers_dir, &launch.layers, &container.dir).map_err(step)
-}
-
-fn user(container: &Container) -> Option<(u32, u32)> {
-    let config = File::open(container.dir.join(files::CONFIG)).ok()?;
-    let config: Config = serde_json::from_reader(io::BufReader::new(config)).ok()?;
-    Some((config.process.user.uid, config.process.user.gid))
+fn user(container: &Container, root: &Root) -> io::Result<Option<(u32, u32)>> {
+    let launch = files::read_record::<Launch>(&container.dir.join(files::LAUNCH))?;
+    let Some(launch) = launch.filter(|launch| !launch.user.is_empty()) else { return Ok(None) };
+    let text = |path| root.read_text(Path::new(path)).map(Option::unwrap_or_default);
+    let user = resolve_user(&launch.user, &[], &text("etc/passwd")?, &text("etc/group")?);
+    user.map(|user| Some((user.uid, user.gid))).map_err(io::Error::other)
 }
 
 /// Hands an archive over to a thread, until either is gone.
-async fn feed(mut archive: BoxStream<io::Result<Bytes>>, sender: mpsc::Sender<io::Result<Bytes>>) {
+pub(crate) async fn feed(
+    mut archive: BoxStream<io::Result<Bytes>>,
+    sender: mpsc::Sender<io::Result<Bytes>>,
+) {
     loop {
         let next = match tokio::time::timeout(SILENCE_MAX, archive.next()).await {
             Ok(None) => return,
@@ -285,7 +205,7 @@ async fn feed(mut archive: BoxStream<io::Result<Bytes>>, sender: mpsc::Sender<io
     }
 }
 
-const PIECES_MAX: usize = 16;
+pub(crate) const PIECES_MAX: usize = 16;
 /// Between two pieces of an archive that is sent.
 const SILENCE_MAX: std::time::Duration = std::time::Duration::from_secs(60);
 

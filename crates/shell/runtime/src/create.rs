@@ -1,4 +1,4 @@
-//! Creation of a container: everything on disk, nothing running.
+//! Creation of a task's container: everything on disk, nothing running.
 //!
 //! Owns: the check of its configuration and the files of its directory.
 //! Does not know: phases and shims.
@@ -12,7 +12,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 
 use ports::runtime::{ContainerConfig, RuntimeError};
 use shim::files;
@@ -21,19 +21,19 @@ use shim::oci::Config;
 use types::{ContainerSpec, VolumeOptions};
 
 use crate::cdi::Devices;
-use crate::container::{Container, ContainerRecord, Phase};
 use crate::facts::DisplayFacts;
 use crate::fail::{invalid, io_failed, refused};
 use crate::image::{ImageConfig, StoredImage};
+use crate::record::{ContainerRecord, Owner, RECORD};
 use crate::spec::{
     Confinement, MountPlan, Program, ResolvedSpec, Sources, SpecContext, build_spec,
     resolve_program,
 };
 use crate::volume::Volume;
-use crate::{Inner, RECORD, hostfiles, kernel, now_ms, seccomp};
+use crate::{Inner, hostfiles, kernel, now_ms, seccomp};
 
 /// Makes the container unless it is there. Blocks.
-pub(crate) fn create(inner: &Inner, config: &ContainerConfig) -> Result<(), RuntimeError> {
+pub(crate) fn create(inner: &Arc<Inner>, config: &ContainerConfig) -> Result<(), RuntimeError> {
     check_id(&config.id)?;
     if inner.container(&config.id).is_some() {
         return Ok(());
@@ -46,11 +46,33 @@ pub(crate) fn create(inner: &Inner, config: &ContainerConfig) -> Result<(), Runt
     let dir = inner.container_dir(&config.id);
     let wanted = MountPlan::new(&config, &dir, &program.volumes, &sources)?;
     let record = ContainerRecord {
+        layers: sources.layers.take(),
+        ..new_record(inner, &config, &image, &program, &wanted)
+    };
+    let own_volumes = record.own_volumes.clone();
+    let written = build_and_write(inner, &config, &image, &program, &record, wanted);
+    if written.is_err() {
+        own_volumes.iter().for_each(|name| drop(inner.volumes.remove(name)));
+    }
+    written?;
+    inner.add(record);
+    Ok(())
+}
+
+/// The record of a task's container that holds no layers yet.
+pub(crate) fn new_record(
+    inner: &Inner,
+    config: &ContainerConfig,
+    image: &StoredImage,
+    program: &Program,
+    wanted: &MountPlan,
+) -> ContainerRecord {
+    ContainerRecord {
         format: files::FORMAT,
         id: config.id.clone(),
         name: config.name.clone(),
         image_id: image.id.clone(),
-        layers: sources.layers.take(),
+        layers: Vec::new(),
         stop_signal: program.stop_signal,
         cgroup: inner.options.instance_group().join(&config.id),
         boot_id: inner.boot_id.clone(),
@@ -65,18 +87,8 @@ pub(crate) fn create(inner: &Inner, config: &ContainerConfig) -> Result<(), Runt
         health_retries: program.health.as_ref().map_or(0, |health| health.retries),
         tty: config.spec.tty,
         log_driver: config.log_driver.clone(),
-    };
-    let own_volumes = record.own_volumes.clone();
-    let written = build_and_write(inner, &config, &image, &program, &record, wanted);
-    if written.is_err() {
-        own_volumes.iter().for_each(|name| drop(inner.volumes.remove(name)));
+        owner: Owner::Task,
     }
-    written?;
-    let run_dir = inner.container_run_dir(&config.id);
-    let cgroups = inner.cgroups.clone();
-    inner.view.add(&record.id);
-    inner.insert(Container::new(record, dir, run_dir, cgroups, Phase::Created));
-    Ok(())
 }
 
 fn build_and_write(
@@ -87,11 +99,29 @@ fn build_and_write(
     record: &ContainerRecord,
     wanted: MountPlan,
 ) -> Result<(), RuntimeError> {
+    let mut layers = inner.store.layer_links(&image.layers)?;
+    if layers.is_empty() {
+        // Overlayfs wants a lower directory: an image without layers gets its own empty one.
+        layers.push(inner.container_dir(&config.id).join(EMPTY_LAYER).display().to_string());
+    }
+    let (launch, spec) = build(inner, config, layers, program, record, wanted)?;
+    write_directories(inner, config, record, &launch, &spec)
+}
+
+/// The instructions for the shim of one run.
+pub(crate) fn build(
+    inner: &Inner,
+    config: &ContainerConfig,
+    layers: Vec<String>,
+    program: &Program,
+    record: &ContainerRecord,
+    wanted: MountPlan,
+) -> Result<(Launch, Config), RuntimeError> {
     let dir = inner.container_dir(&config.id);
     let place = SpecContext {
         dir: &dir,
         cgroup: &record.cgroup,
-        swap_limit: swap_can_be_limited(inner),
+        swap_limit: inner.features().swap_limit,
         unified: inner.cgroups.is_unified(),
     };
     let mut resolved = build_spec(config, program, &place, wanted)?;
@@ -99,8 +129,8 @@ fn build_and_write(
         Devices::read(&inner.options.cdi_dirs)
             .inject(&config.spec.host.device_requests, &mut resolved.config)?;
     }
-    let launch = build_launch(inner, config, image, program, record, &resolved)?;
-    write_directories(inner, config, record, &launch, &resolved.config)
+    let launch = build_launch(inner, config, layers, program, record, &resolved)?;
+    Ok((launch, resolved.config))
 }
 
 /// Volumes and images of this node, for the mounts of one container.
@@ -152,7 +182,7 @@ pub(crate) fn random_name() -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-fn check_id(id: &str) -> Result<(), RuntimeError> {
+pub(crate) fn check_id(id: &str) -> Result<(), RuntimeError> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
     if id.is_empty() || id.len() > 64 || !id.bytes().all(allowed) || id == shim::SHIMS_GROUP {
         return Err(invalid("id", format!("{id:?} must be 1 to 64 letters, digits, - and _")));
@@ -180,16 +210,11 @@ fn with_hostname(config: &ContainerConfig) -> Result<ContainerConfig, RuntimeErr
 fn build_launch(
     inner: &Inner,
     config: &ContainerConfig,
-    image: &StoredImage,
+    layers: Vec<String>,
     program: &Program,
     record: &ContainerRecord,
     resolved: &ResolvedSpec,
 ) -> Result<Launch, RuntimeError> {
-    let mut layers = inner.store.layer_links(&image.layers)?;
-    if layers.is_empty() {
-        // Overlayfs wants a lower directory: an image without layers gets its own empty one.
-        layers.push(inner.container_dir(&config.id).join(EMPTY_LAYER).display().to_string());
-    }
     let filtered = Confinement::new(&config.spec)?.filtered;
     let seccomp = match filtered {
         true => match own_profile(&config.spec) {
@@ -220,12 +245,11 @@ fn build_launch(
             images: resolved.images.clone(),
             shared: resolved.shared.clone(),
             health: program.health.clone(),
-            hold: false,
             lease: config.spec.isolation_stop().map(|_| Lease {
                 signal: program.stop_signal,
                 grace_ms: config.spec.stop_grace().0,
             }),
-            join: None,
+            ..More::default()
         },
     })
 }
@@ -288,12 +312,8 @@ fn write_directories(
     let run_dir = &launch.run_dir;
     make_dir(run_dir).map_err(io_failed("make the container's run directory", run_dir))?;
     let dir = inner.container_dir(&config.id);
-    let size =
-        config.spec.host.layer_size().map_err(|fault| invalid("storage_opt", fault.message))?;
     let staging = inner.store.ingest_path()?;
-    if let Some(size) = size {
-        make_space(&staging, size).inspect_err(|_| inner.store.discard(&staging))?;
-    }
+    make_layer(&staging, config, record).inspect_err(|_| inner.store.discard(&staging))?;
     let written = serde_json::to_vec(spec)
         .map_err(io::Error::from)
         .and_then(|spec| fs::write(staging.join(files::SPEC), spec))
@@ -313,17 +333,35 @@ fn write_directories(
     renamed
 }
 
+/// Makes the place of the container's own layer.
+pub(crate) fn make_layer(
+    dir: &Path,
+    config: &ContainerConfig,
+    record: &ContainerRecord,
+) -> Result<(), RuntimeError> {
+    let size =
+        config.spec.host.layer_size().map_err(|fault| invalid("storage_opt", fault.message))?;
+    [files::ROOTFS, "upper", "work"]
+        .iter()
+        .try_for_each(|name| fs::create_dir(dir.join(name)))
+        // The container's root directory takes its mode from the upper one.
+        .and_then(|()| fs::set_permissions(dir.join("upper"), fs::Permissions::from_mode(0o755)))
+        .map_err(io_failed("write the container's files", dir))?;
+    size.map_or(Ok(()), |size| make_space(dir, size, record))
+}
+
 /// A file system of that size for what the container writes. It takes no room of the disk before.
-fn make_space(dir: &Path, size: u64) -> Result<(), RuntimeError> {
+fn make_space(dir: &Path, size: u64, record: &ContainerRecord) -> Result<(), RuntimeError> {
     let path = dir.join(files::SPACE);
     let made = fs::File::create(&path)
         .and_then(|file| file.set_len(size))
         .and_then(|()| fs::create_dir(dir.join(files::SPACE_MOUNT)));
     made.map_err(io_failed("make room for the container's layer", &path))?;
     let step = "limit the container's layer";
-    // Without a journal: nothing of it is used after a crash.
+    // Only a layer that is used after a crash needs a journal.
+    let journal = if record.is_durable() { "has_journal" } else { "^has_journal" };
     let result = Command::new("mkfs.ext4")
-        .args(["-q", "-F", "-m", "0", "-O", "^has_journal", "-E", "nodiscard,lazy_itable_init=1"])
+        .args(["-q", "-F", "-m", "0", "-O", journal, "-E", "nodiscard,lazy_itable_init=1"])
         .arg(&path)
         .output();
     match result {
@@ -339,50 +377,13 @@ fn write_files(
     record: &ContainerRecord,
     launch: &Launch,
 ) -> io::Result<()> {
-    for name in [files::ROOTFS, "upper", "work", EMPTY_LAYER] {
-        fs::create_dir(dir.join(name))?;
-    }
-    // The container's root directory takes its mode from the upper one.
-    fs::set_permissions(dir.join("upper"), fs::Permissions::from_mode(0o755))?;
-    if !config.netns.as_os_str().is_empty() {
-        // The runtime's own words do not say which file is missing.
-        fs::metadata(&config.netns).map_err(|error| {
-            io::Error::new(error.kind(), format!("{}: {error}", config.netns.display()))
-        })?;
-    }
-    let (hosts, own_resolv_conf) = match hostfiles::is_hosts_network(&config.netns) {
-        true => hostfiles::of_host(&config.hosts, &config.spec.hostname),
-        false => (hostfiles::hosts(&config.hosts, &config.spec.hostname), hostfiles::resolv_conf()),
-    };
-    let resolv_conf = config.resolv_conf.clone().unwrap_or(own_resolv_conf);
-    for (name, text) in [
-        ("hosts", hosts),
-        ("hostname", format!("{}\n", config.spec.hostname)),
-        ("resolv.conf", resolv_conf),
-    ] {
-        let path = dir.join(name);
-        fs::write(&path, text)?;
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o644))?;
-    }
+    fs::create_dir(dir.join(EMPTY_LAYER))?;
+    hostfiles::write_all(dir, config, "")?;
     fs::write(dir.join(files::LAUNCH), serde_json::to_vec(launch)?)?;
     fs::write(dir.join(RECORD), serde_json::to_vec(record)?)
 }
 
-/// Some kernels count no swap, and refuse a limit that names it.
-fn swap_can_be_limited(inner: &Inner) -> bool {
-    let root = Path::new("/sys/fs/cgroup");
-    if !inner.cgroups.is_unified() {
-        return root.join("memory/memory.memsw.limit_in_bytes").exists();
-    }
-    // The root group has no such file, but any other with the controller has.
-    fs::read_dir(root)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .any(|entry| entry.path().join("memory.swap.max").exists())
-}
-
-fn make_dir(path: &Path) -> io::Result<()> {
+pub(crate) fn make_dir(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
 }
 

@@ -17,9 +17,10 @@ use shim::oci::{Config, ConsoleSize};
 use shim::process::ProcessIdentity;
 use shim::proto::{Attach, Request};
 
-use crate::container::{Container, ContainerRecord, Phase};
+use crate::container::{Container, Phase};
 use crate::create::random_name;
 use crate::fail::{blocking, invalid, io_failed, refused};
+use crate::record::{ContainerRecord, Owner};
 use crate::spec::merge_environment;
 use crate::streams::{self, Reader, Writer};
 use crate::{ContainerRuntime, Inner, capability, now_ms};
@@ -66,6 +67,18 @@ impl Execs {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Programs of this run that have not ended.
+    pub(crate) fn ids(&self, container: &Container) -> Vec<String> {
+        if !container.phase().is_alive() {
+            return Vec::new();
+        }
+        let is_open = |exec: &Exec| {
+            std::ptr::eq(&*exec.container, container)
+                && exec.program.as_ref().is_none_or(|program| !program.phase().has_ended())
+        };
+        self.lock().iter().filter(|(_, exec)| is_open(exec)).map(|(id, _)| id.clone()).collect()
+    }
+
     /// A removed container's programs are no more.
     pub(crate) fn forget(&self, container: &str) {
         self.lock().retain(|_, exec| exec.container.record.id != container);
@@ -76,7 +89,7 @@ impl ContainerRuntime {
     /// Keeps a program to be started in a running container.
     pub fn create_exec(&self, container: &str, config: ExecConfig) -> Result<String, RuntimeError> {
         let container = self.container(container)?;
-        container.running("run a program in the container")?;
+        joinable(&container)?;
         if config.args.is_empty() {
             return Err(invalid("Cmd", "No exec command specified"));
         }
@@ -126,7 +139,7 @@ impl ContainerRuntime {
         let (inner, name) = (Arc::clone(&self.inner), id.to_owned());
         let program =
             blocking("prepare a program", move || prepare(&inner, &name, wanted.is_some())).await?;
-        program.launch(&self.inner.binary).await?;
+        program.launch(&self.inner.binary, 0).await?;
         let settled = |phase: &Phase| !matches!(phase, Phase::Created | Phase::Starting);
         let phase = tokio::time::timeout(START_LIMIT, program.wait_for(settled)).await;
         let phase = phase.map_err(|_| refused("start the program", "its shim does not answer"))?;
@@ -169,20 +182,27 @@ impl ContainerRuntime {
     }
 }
 
+/// The pid of a container in which a program can run now.
+fn joinable(container: &Container) -> Result<u32, RuntimeError> {
+    let step = "run a program in the container";
+    if container.is_paused() {
+        return Err(refused(step, format!("container {} is paused", container.name())));
+    }
+    container.running(step)
+}
+
 fn no_exec(id: &str) -> RuntimeError {
     RuntimeError::NoContainer { id: format!("exec instance {id}") }
 }
 
 /// Writes down what the shim needs; the program can then be launched as a container is.
-fn prepare(inner: &Inner, id: &str, attached: bool) -> Result<Arc<Container>, RuntimeError> {
+fn prepare(inner: &Arc<Inner>, id: &str, attached: bool) -> Result<Arc<Container>, RuntimeError> {
     let mut execs = inner.execs.lock();
     let exec = execs.get_mut(id).ok_or_else(|| no_exec(id))?;
     if exec.program.is_some() {
         return Err(refused("start the program", format!("exec command {id} has already run")));
     }
     let container = &exec.container;
-    let (dir, run_dir) =
-        (container.dir.join("execs").join(id), container.run_dir.join("execs").join(id));
     let record = ContainerRecord {
         id: id.to_owned(),
         // It has no group of its own: nothing of the container is killed with it.
@@ -190,8 +210,12 @@ fn prepare(inner: &Inner, id: &str, attached: bool) -> Result<Arc<Container>, Ru
         boot_id: inner.boot_id.clone(),
         created_at_ms: now_ms(),
         tty: exec.config.tty,
+        // It runs once, and its input is for one client.
+        owner: Owner::Task,
         ..container.record.clone()
     };
+    let program = container.joining(inner, record);
+    let (dir, run_dir) = (&program.dir, &program.run_dir);
     let read = |name: &str| {
         let path = container.dir.join(name);
         fs::read(&path).map_err(io_failed("read the container's files", &path))
@@ -202,13 +226,12 @@ fn prepare(inner: &Inner, id: &str, attached: bool) -> Result<Arc<Container>, Ru
     let launch = launch(container, &exec.config, &config, whole, run_dir.clone(), attached)?;
     let config = joining(config, &exec.config)?;
     let written = || -> std::io::Result<()> {
-        fs::create_dir_all(&dir)?;
-        fs::create_dir_all(&run_dir)?;
+        fs::create_dir_all(dir)?;
+        fs::create_dir_all(run_dir)?;
         fs::write(dir.join(files::SPEC), serde_json::to_vec(&config)?)?;
         fs::write(dir.join(files::LAUNCH), serde_json::to_vec(&launch)?)
     };
-    written().map_err(io_failed("prepare a program", &dir))?;
-    let program = Container::new(record, dir, run_dir, inner.cgroups.clone(), Phase::Created);
+    written().map_err(io_failed("prepare a program", dir))?;
     Ok(Arc::clone(exec.program.insert(Arc::new(program))))
 }
 
@@ -220,7 +243,7 @@ fn launch(
     run_dir: PathBuf,
     attached: bool,
 ) -> Result<Launch, RuntimeError> {
-    let pid = container.running("run a program in the container")?;
+    let pid = joinable(container)?;
     let state = files::read_record::<StateRecord>(&container.run_dir.join(files::STATE));
     let first = match state {
         Ok(Some(state)) if state.container.pid == pid => state.container,
@@ -242,7 +265,14 @@ fn launch(
         layers: Vec::new(),
         directories: Vec::new(),
         log_files: 0,
-        more: More { stdin: wanted.stdin, join: Some(first), hold: attached, ..More::default() },
+        more: More {
+            stdin: wanted.stdin,
+            join: Some(first),
+            hold: attached,
+            volatile: true,
+            shims_group: whole.more.shims_group.clone(),
+            ..More::default()
+        },
         ..whole
     })
 }

@@ -22,7 +22,7 @@ use crate::image::lookup;
 use crate::image::reference::parse_name;
 use crate::sweep::sweep_later;
 use crate::volume::Volume;
-use crate::{ContainerRuntime, operate};
+use crate::{ContainerRuntime, Inner, operate};
 
 /// Details of a container that only people need; absent in records of the first release.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +55,18 @@ pub struct ContainerFacts {
     pub tty: bool,
     /// The last checks of its health, oldest first.
     pub checks: Vec<HealthReport>,
+    /// No task made it.
+    pub standalone: bool,
+    /// The run of a standalone container that `state` is about; zero before the first is prepared.
+    pub run: u64,
+    /// Start of that run, also once it has ended.
+    pub started_at: Option<Timestamp>,
+    pub paused: bool,
+    /// Programs that were asked for in it and have not ended.
+    pub exec_ids: Vec<String>,
+    /// Directory with its `hosts`, `hostname` and `resolv.conf`.
+    pub dir: PathBuf,
+    pub log_path: PathBuf,
 }
 
 /// Something that a container sees besides its image.
@@ -80,26 +92,47 @@ pub struct RemoteImage {
     pub platforms: Vec<(String, String)>,
 }
 
+impl Inner {
+    pub(crate) fn facts(&self, container: &Container) -> ContainerFacts {
+        let record = &container.record;
+        ContainerFacts {
+            id: record.id.clone(),
+            name: container.name(),
+            image: record.shown.image.clone(),
+            image_id: record.image_id.clone(),
+            command: record.shown.command.clone(),
+            labels: record.shown.labels.clone(),
+            created: Timestamp(record.created_at_ms),
+            state: container.state(),
+            tty: record.tty,
+            checks: container.checks(),
+            standalone: record.standalone().is_some(),
+            run: record.run(),
+            started_at: container.started_at.get().copied(),
+            paused: container.is_paused(),
+            exec_ids: self.execs.ids(container),
+            dir: container.dir.clone(),
+            log_path: container.dir.join(files::LOG),
+        }
+    }
+}
+
 impl ContainerRuntime {
     /// Every container of this daemon instance.
     #[must_use]
     pub fn containers(&self) -> Vec<ContainerFacts> {
-        let facts = |container: &Arc<Container>| {
-            let record = &container.record;
-            ContainerFacts {
-                id: record.id.clone(),
-                name: record.name.clone(),
-                image: record.shown.image.clone(),
-                image_id: record.image_id.clone(),
-                command: record.shown.command.clone(),
-                labels: record.shown.labels.clone(),
-                created: Timestamp(record.created_at_ms),
-                state: container.state(),
-                tty: record.tty,
-                checks: container.checks(),
-            }
-        };
-        self.inner.all_containers().iter().map(facts).collect()
+        self.inner.all_containers().iter().map(|container| self.inner.facts(container)).collect()
+    }
+
+    #[must_use]
+    pub fn facts(&self, id: &str) -> Option<ContainerFacts> {
+        self.inner.container(id).map(|container| self.inner.facts(&container))
+    }
+
+    /// The kernel's name for this boot of the machine.
+    #[must_use]
+    pub fn boot_id(&self) -> &str {
+        &self.inner.boot_id
     }
 
     /// The OCI configuration that a container runs with, as JSON.
@@ -202,13 +235,12 @@ impl ContainerRuntime {
         tokio::task::spawn_blocking(move || bytes_below(&path)).await.unwrap_or_default()
     }
 
-    /// Sends a signal to the container's program; one that has ended is left alone.
+    /// Sends a signal to the container's program, which goes on if it was paused. One that does
+    /// not run is left alone.
     pub async fn signal(&self, id: &str, signal: i32) -> Result<(), RuntimeError> {
         let container = self.container(id)?;
-        if !container.phase().has_ended() {
-            container.request(Request::Signal(signal)).await;
-        }
-        Ok(())
+        container.request(Request::Signal(signal)).await;
+        container.thaw()
     }
 
     /// Gives an image another name.
@@ -294,7 +326,7 @@ impl ContainerRuntime {
 }
 
 /// Bytes of the files below a folder; what cannot be read counts nothing.
-fn bytes_below(folder: &std::path::Path) -> u64 {
+pub(crate) fn bytes_below(folder: &std::path::Path) -> u64 {
     let (mut folders, mut bytes) = (vec![folder.to_owned()], 0);
     while let Some(folder) = folders.pop() {
         for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {

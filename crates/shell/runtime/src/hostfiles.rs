@@ -6,22 +6,71 @@
 //! the container's own; unless the container has the host's network.
 
 use std::fs;
+use std::io::{self, Write};
 use std::net::IpAddr;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
+use ports::runtime::ContainerConfig;
+
+/// Names of the files, in a container's directory and in its `/etc`.
+pub(crate) const NAMES: [&str; 3] = ["resolv.conf", "hostname", "hosts"];
+
+/// Writes the three files into a container's directory.
+pub(crate) fn write_all(dir: &Path, config: &ContainerConfig, domain: &str) -> io::Result<()> {
+    let ContainerConfig { netns, spec, .. } = config;
+    if !netns.as_os_str().is_empty() {
+        // The runtime's own words do not say which file is missing.
+        fs::metadata(netns).map_err(|error| {
+            io::Error::new(error.kind(), format!("{}: {error}", netns.display()))
+        })?;
+    }
+    let resolvers = config.resolv_conf.clone().unwrap_or_else(|| match is_hosts_network(netns) {
+        true => fs::read_to_string("/etc/resolv.conf").unwrap_or_default(),
+        false => resolv_conf(),
+    });
+    write_in_place(&dir.join("resolv.conf"), &resolvers)?;
+    write_in_place(&dir.join("hostname"), &format!("{}\n", spec.hostname))?;
+    write_hosts(dir, netns, &config.hosts, &spec.hostname, domain)
+}
+
+/// Writes `hosts`. On the host's network it begins with the host's own, as docker's does (moby,
+/// `daemon/container_operations_unix.go`, `buildSandboxPlatformOptions`).
+pub(crate) fn write_hosts(
+    dir: &Path,
+    netns: &Path,
+    lines: &[(IpAddr, String)],
+    hostname: &str,
+    domain: &str,
+) -> io::Result<()> {
+    let text = if is_hosts_network(netns) {
+        with_lines(fs::read_to_string("/etc/hosts").unwrap_or_default(), lines, hostname)
+    } else {
+        let full =
+            if domain.is_empty() { hostname.to_owned() } else { format!("{hostname}.{domain}") };
+        let qualified = |(address, name): &(IpAddr, String)| {
+            (*address, if name == hostname { full.clone() } else { name.clone() })
+        };
+        hosts(&lines.iter().map(qualified).collect::<Vec<_>>(), &full)
+    };
+    write_in_place(&dir.join("hosts"), &text)
+}
+
+/// Keeps the file, which containers have mounted, and never shows it empty.
+fn write_in_place(path: &Path, text: &str) -> io::Result<()> {
+    let mut file = fs::OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
+    file.write_all(text.as_bytes())?;
+    if file.metadata()?.len() > text.len() as u64 {
+        file.set_len(text.len() as u64)?;
+    }
+    file.set_permissions(fs::Permissions::from_mode(0o644))
+}
+
 /// `true` if a network namespace is the daemon's own.
-pub(crate) fn is_hosts_network(netns: &Path) -> bool {
+fn is_hosts_network(netns: &Path) -> bool {
     let identity = |path: &Path| fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
     let host = identity(Path::new("/proc/self/ns/net"));
     host.is_some() && identity(netns) == host
-}
-
-/// `hosts` and `resolv.conf` of a container on the host's network: the host's own, as docker gives
-/// them (moby, `daemon/container_operations_unix.go`, `buildSandboxPlatformOptions`).
-pub(crate) fn of_host(lines: &[(IpAddr, String)], hostname: &str) -> (String, String) {
-    let read = |path| fs::read_to_string(Path::new(path)).unwrap_or_default();
-    (with_lines(read("/etc/hosts"), lines, hostname), read("/etc/resolv.conf"))
 }
 
 /// Adds what the service asks for, and the container's name unless the host knows it.
@@ -40,7 +89,7 @@ fn with_lines(mut hosts: String, lines: &[(IpAddr, String)], hostname: &str) -> 
 }
 
 /// `/etc/hosts` of a container with these lines. Its own full name is there in short, too.
-pub(crate) fn hosts(lines: &[(IpAddr, String)], hostname: &str) -> String {
+fn hosts(lines: &[(IpAddr, String)], hostname: &str) -> String {
     let mut text = String::from(
         "127.0.0.1\tlocalhost\n\
          ::1\tlocalhost ip6-localhost ip6-loopback\n\
@@ -63,7 +112,7 @@ pub(crate) fn hosts(lines: &[(IpAddr, String)], hostname: &str) -> String {
 
 /// The host's `resolv.conf` for a container. Where only a resolver of the host's own stands in it,
 /// systemd-resolved's real servers are taken instead.
-pub(crate) fn resolv_conf() -> String {
+fn resolv_conf() -> String {
     let read = |path| std::fs::read_to_string(Path::new(path)).unwrap_or_default();
     let host = read("/etc/resolv.conf");
     let upstream = read("/run/systemd/resolve/resolv.conf");

@@ -12,13 +12,17 @@ mod apparmor;
 mod binary;
 mod capability;
 mod cdi;
+mod commit;
 mod container;
+mod control;
 mod copy;
 mod create;
 mod dockers_view;
+mod events;
 mod exec;
 mod facts;
 mod fail;
+mod features;
 #[doc(hidden)]
 pub mod fuzzing;
 mod hostfiles;
@@ -29,13 +33,16 @@ mod log_driver;
 mod logs;
 mod operate;
 mod processes;
+mod record;
 mod save;
 pub mod seccomp;
 mod spec;
+mod standalone;
 mod streams;
 mod sweep;
 mod traces;
 mod usage;
+mod view;
 mod volume;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +50,7 @@ use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use ports::runtime::{
@@ -51,27 +58,34 @@ use ports::runtime::{
     LogLine, LogOptions, MountedDataFile, PullItem, RegistryAuth, Runtime, RuntimeError,
 };
 use shim::cgroup::Cgroups;
-use shim::files;
 use shim::proto::Request;
+use tokio::sync::OwnedMutexGuard;
 
+pub use crate::commit::NewImage;
 pub use crate::copy::PathFacts;
+pub use crate::events::{ContainerEvent, RuntimeEvent};
 pub use crate::exec::{ExecConfig, ExecFacts};
 pub use crate::facts::{ContainerFacts, MountFacts, RemoteImage};
+pub use crate::features::HostFeatures;
 pub use crate::processes::Processes;
 pub use crate::spec::parse_signal as signal_number;
+pub use crate::spec::{Limits, MASKED_PATHS, READONLY_PATHS};
+pub use crate::standalone::StandaloneConfig;
 pub use crate::streams::{Reader, StreamEvent, Writer};
 pub use crate::usage::{DiskUsage, InterfaceUsage, Usage};
 pub use crate::volume::Volume;
 pub use shim::proto::{Attach, HealthReport};
 
 use crate::binary::ShimBinary;
-use crate::container::{Container, ContainerRecord, Phase};
+use crate::container::{Container, Phase};
 use crate::dockers_view::DockersView;
+use crate::events::Events;
 use crate::exec::Execs;
-use crate::fail::{blocking, io_failed, refused};
+use crate::fail::{blocking, io_failed};
 use crate::image::StoredImage;
 use crate::image::pull::Ways;
 use crate::image::store::ImageStore;
+use crate::record::ContainerRecord;
 use crate::traces::{observe_phase, shim_has_ended};
 use crate::volume::VolumeStore;
 
@@ -121,6 +135,8 @@ struct Inner {
     store: Arc<ImageStore>,
     volumes: VolumeStore,
     execs: Execs,
+    events: Events,
+    features: OnceLock<HostFeatures>,
     sweeping: sweep::Turns,
     view: DockersView,
     containers: RwLock<BTreeMap<String, Arc<Container>>>,
@@ -140,7 +156,9 @@ impl ContainerRuntime {
         let inner = Arc::clone(&runtime.inner);
         let found = blocking("look for containers", move || inner.find_containers()).await?;
         for container in &found {
-            log_driver::begin(container);
+            if container.phase() != Phase::Created {
+                log_driver::begin(container);
+            }
             match container.phase() {
                 Phase::Starting | Phase::Running { .. } => container.adopt(),
                 Phase::Created | Phase::Exited(_) | Phase::Failed { .. } => {}
@@ -180,7 +198,7 @@ impl ContainerRuntime {
     }
 
     fn container(&self, id: &str) -> Result<Arc<Container>, RuntimeError> {
-        self.inner.container(id).ok_or_else(|| RuntimeError::NoContainer { id: id.to_owned() })
+        self.inner.existing(id)
     }
 }
 
@@ -212,6 +230,8 @@ impl Inner {
         let volumes = VolumeStore::open(&options.data_dir)?;
         let view = DockersView::new(&options.data_dir);
         Ok(Self {
+            events: volumes.events.clone(),
+            features: OnceLock::new(),
             volumes,
             execs: Execs::default(),
             options,
@@ -228,26 +248,19 @@ impl Inner {
 
     /// Reads every container's record; directories without a readable one are leftovers of a
     /// creation that did not finish.
-    fn find_containers(&self) -> Result<Vec<Arc<Container>>, RuntimeError> {
+    fn find_containers(self: &Arc<Self>) -> Result<Vec<Arc<Container>>, RuntimeError> {
         let dir = self.options.data_dir.join(CONTAINERS_DIR);
         let entries = fs::read_dir(&dir).map_err(io_failed("read the containers", &dir))?;
         for entry in entries.flatten() {
             let path = entry.path();
-            let record = match files::read_record::<ContainerRecord>(&path.join(RECORD)) {
-                Ok(Some(record)) if record.format <= files::FORMAT => record,
-                Ok(Some(record)) => {
-                    let problem = format!("{} has format {}", path.display(), record.format);
-                    return Err(refused("read the containers", problem));
-                }
-                Ok(None) | Err(_) => {
-                    tracing::warn!(path = %path.display(), "container without a record: removed");
-                    self.store.discard(&path);
-                    continue;
-                }
+            let Some(record) = ContainerRecord::read(&path)? else {
+                tracing::warn!(path = %path.display(), "container without a record: removed");
+                self.store.discard(&path);
+                continue;
             };
             let run_dir = self.container_run_dir(&record.id);
             let phase = observe_phase(&record, &path, &run_dir, &self.boot_id, &self.cgroups);
-            self.insert(Container::new(record, path, run_dir, self.cgroups.clone(), phase));
+            self.insert(Container::new(self, record, phase));
         }
         self.sweep_orphans();
         let found = self.all_containers();
@@ -303,9 +316,53 @@ impl Inner {
         }
     }
 
-    fn insert(&self, container: Container) {
+    fn insert(&self, container: Container) -> Arc<Container> {
         let mut containers = self.containers.write().unwrap_or_else(PoisonError::into_inner);
-        containers.entry(container.record.id.clone()).or_insert_with(|| Arc::new(container));
+        Arc::clone(
+            containers.entry(container.record.id.clone()).or_insert_with(|| Arc::new(container)),
+        )
+    }
+
+    /// Makes a container known whose directory has just got its name.
+    fn add(self: &Arc<Self>, record: ContainerRecord) {
+        self.view.add(&record.id);
+        self.insert(Container::new(self, record, Phase::Created)).tell(ContainerEvent::Created);
+    }
+
+    fn replace(&self, next_run: Container) {
+        let mut containers = self.containers.write().unwrap_or_else(PoisonError::into_inner);
+        containers.insert(next_run.record.id.clone(), Arc::new(next_run));
+    }
+
+    fn existing(&self, id: &str) -> Result<Arc<Container>, RuntimeError> {
+        self.container(id).ok_or_else(|| RuntimeError::NoContainer { id: id.to_owned() })
+    }
+
+    /// The container's latest run, which stays the latest while the guard is held.
+    async fn take_turn(
+        &self,
+        id: &str,
+    ) -> Result<(Arc<Container>, OwnedMutexGuard<()>), RuntimeError> {
+        let turn = Arc::clone(&self.existing(id)?.shared.turn).lock_owned().await;
+        Ok((self.existing(id)?, turn))
+    }
+
+    /// The container's latest run. None is started while the guard is held.
+    async fn lock_layer(
+        &self,
+        id: &str,
+    ) -> Result<(Arc<Container>, OwnedMutexGuard<()>), RuntimeError> {
+        let lock = Arc::clone(&self.existing(id)?.shared.layer).lock_owned();
+        let busy = |_| fail::refused("wait for the container's files", "they are being copied");
+        let lock = tokio::time::timeout(COPY_LIMIT, lock).await.map_err(busy)?;
+        Ok((self.existing(id)?, lock))
+    }
+
+    /// Makes the list of containers outlive a power cut.
+    fn sync_containers(&self) -> Result<(), RuntimeError> {
+        let dir = self.options.data_dir.join(CONTAINERS_DIR);
+        let synced = fs::File::open(&dir).and_then(|dir| dir.sync_all());
+        synced.map_err(io_failed("sync the containers", &dir))
     }
 
     fn container(&self, id: &str) -> Option<Arc<Container>> {
@@ -438,7 +495,7 @@ impl Runtime for ContainerRuntime {
     }
 
     async fn start(&self, id: &str) -> Result<(), RuntimeError> {
-        operate::start(&self.container(id)?, &self.inner.binary).await
+        operate::start(&self.inner, id, Vec::new()).await.map(drop)
     }
 
     async fn stop(&self, id: &str, grace: base::Millis) -> Result<(), RuntimeError> {
@@ -454,7 +511,14 @@ impl Runtime for ContainerRuntime {
     }
 
     async fn wait(&self, id: &str) -> Result<ContainerState, RuntimeError> {
-        Ok(self.container(id)?.wait_for(Phase::has_ended).await.state())
+        loop {
+            let container = self.container(id)?;
+            let ended = container.wait_for(Phase::has_ended).await;
+            // A run that was prepared anew before it began has no end of its own.
+            if container.phase().has_ended() || !container.is_replaced() {
+                return Ok(ended.state());
+            }
+        }
     }
 
     async fn observe(&self) -> Result<Vec<ContainerObservation>, RuntimeError> {
@@ -462,7 +526,8 @@ impl Runtime for ContainerRuntime {
             id: container.record.id.clone(),
             state: container.state(),
         };
-        Ok(self.inner.all_containers().iter().map(observe).collect())
+        let all = self.inner.all_containers();
+        Ok(all.iter().filter(|one| one.record.standalone().is_none()).map(observe).collect())
     }
 
     async fn remove(&self, id: &str) -> Result<(), RuntimeError> {
@@ -502,5 +567,6 @@ const RELEASE_LIMIT: Duration = Duration::from_secs(2);
 const RELEASE_PERIOD: Duration = Duration::from_millis(5);
 
 const FILTERS_DIR: &str = "seccomp";
-/// File with the daemon's record of a container, in the container's directory.
-const RECORD: &str = "container.json";
+
+/// For a copy into a container, or a commit of it, to end.
+const COPY_LIMIT: Duration = Duration::from_secs(600);

@@ -36,6 +36,9 @@ struct Sent {
     /// The container has ended, and all has arrived.
     #[serde(default)]
     is_over: bool,
+    /// The run of a standalone container that has ended.
+    #[serde(default)]
+    run: u64,
 }
 
 const SENT: &str = "sent.json";
@@ -47,6 +50,9 @@ pub(crate) fn begin(container: &Arc<Container>) {
     let Ok(Some(address)) = driver.address() else { return };
     let container = Arc::clone(container);
     tokio::spawn(async move {
+        // The run before may still be sending. All runs have one file, so the latest does it all.
+        let shared = Arc::clone(&container.shared);
+        let _alone = shared.forwarding.lock().await;
         let mut forwarder = LogForwarder {
             form: Form::new(&driver, &container.record, &environment(&container), &address),
             sent: files::read_record(&container.dir.join(SENT)).ok().flatten().unwrap_or_default(),
@@ -55,7 +61,7 @@ pub(crate) fn begin(container: &Arc<Container>) {
             driver,
             address,
         };
-        if forwarder.sent.is_over {
+        if !forwarder.resume() {
             return;
         }
         let mut pause = PAUSE_MIN;
@@ -66,7 +72,7 @@ pub(crate) fn begin(container: &Arc<Container>) {
                 Err(error) => forwarder.complain(&error),
             }
             forwarder.note();
-            if !forwarder.container.dir.exists() {
+            if !forwarder.container.dir.exists() || forwarder.container.is_replaced() {
                 return;
             }
             pause =
@@ -102,6 +108,18 @@ struct LogForwarder {
 }
 
 impl LogForwarder {
+    /// Goes on behind the last line of an earlier run; `false` when nothing is left to do.
+    fn resume(&mut self) -> bool {
+        let run = self.container.record.run();
+        if self.sent.is_over {
+            if self.sent.run == run {
+                return false;
+            }
+            self.sent = Sent { at_ns: self.sent.at_ns + 1, is_over: false, run };
+        }
+        !self.container.is_replaced()
+    }
+
     /// Returns when the container has ended and all has arrived.
     async fn run(&mut self) -> io::Result<()> {
         let mut end = self.open().await?;
@@ -142,6 +160,8 @@ impl LogForwarder {
             }
         }
         self.sent.is_over = true;
+        // A run whose program was never executed may be prepared again.
+        self.sent.run = self.container.started_at.get().map_or(0, |_| self.container.record.run());
         Ok(())
     }
 

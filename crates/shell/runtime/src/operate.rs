@@ -12,35 +12,61 @@ use bytes::Bytes;
 use futures::{FutureExt, StreamExt};
 use ports::runtime::{BoxStream, LogLine, LogOptions, PullItem, RegistryAuth, RuntimeError};
 use shim::files;
-use shim::proto::Request;
+use shim::proto::{Attach, Request};
 use tokio::io::AsyncWriteExt;
-use tokio::sync::mpsc;
+use tokio::sync::{OwnedMutexGuard, mpsc};
 
 use crate::Inner;
 use crate::binary::ShimBinary;
 use crate::container::{Container, Phase};
+use crate::events::ContainerEvent;
 use crate::fail::{blocking, io_failed, refused};
 use crate::image::room::Room;
 use crate::image::store::layers::SweepGuard;
 use crate::image::{archive, pull};
 use crate::log_driver;
 use crate::logs::{FOLLOW_PERIOD, LogReader};
+use crate::streams::{self, Reader, Writer};
 use crate::sweep::{keep_layers, sweep_later};
 
-/// Returns once the program has been executed.
+/// Returns once the program has been executed, with clients that miss none of its output.
 pub(crate) async fn start(
+    inner: &Arc<Inner>,
+    id: &str,
+    clients: Vec<Attach>,
+) -> Result<Vec<(Reader, Writer)>, RuntimeError> {
+    let step = "start the container";
+    if clients.len() > CLIENTS_MAX {
+        return Err(refused(step, format!("more than {CLIENTS_MAX} clients are attached")));
+    }
+    let (_, layer) = inner.lock_layer(id).await?;
+    let (container, turn) = inner.take_turn(id).await?;
+    if container.record.standalone().is_some_and(|own| own.run == 0) {
+        return Err(refused(step, "no run of it has been prepared"));
+    }
+    let binary = Arc::clone(&inner.binary);
+    // Goes on even when the caller loses interest, so that the shim is always followed.
+    let started = tokio::spawn(async move {
+        let _layer = layer;
+        launch(&container, &binary, clients.len(), turn).await?;
+        let mut attached = Vec::new();
+        for client in clients {
+            attached.push(streams::attach(&container, Attach { lossless: true, ..client }).await?);
+        }
+        Ok(attached)
+    });
+    started.await.map_err(|_| refused(step, "the starting task ended"))?
+}
+
+async fn launch(
     container: &Arc<Container>,
     binary: &Arc<ShimBinary>,
+    readers: usize,
+    turn: OwnedMutexGuard<()>,
 ) -> Result<(), RuntimeError> {
-    let turn = container.turn.lock().await;
     let own_start = container.phase() == Phase::Created;
     if own_start {
-        // Goes on even when the caller loses interest, so that the shim is always followed.
-        let (container, binary) = (Arc::clone(container), Arc::clone(binary));
-        let launched = tokio::spawn(async move { container.launch(&binary).await });
-        launched.await.map_err(|_| refused("start the container", "the starting task ended"))??;
-    }
-    if own_start {
+        container.launch(binary, readers).await?;
         log_driver::begin(container);
     }
     drop(turn);
@@ -64,12 +90,14 @@ fn shim_words(container: &Container) -> String {
 
 /// Signal, grace, kill.
 pub(crate) async fn stop(container: &Arc<Container>, grace: Millis) -> Result<(), RuntimeError> {
-    let _turn = container.turn.lock().await;
-    match container.phase() {
-        Phase::Starting | Phase::Running { .. } => {}
-        _ => return Ok(()),
+    // Not held through the grace, which may have no end.
+    let turn = container.shared.turn.lock().await;
+    if !container.phase().is_alive() {
+        return Ok(());
     }
     container.request(Request::Signal(container.record.stop_signal)).await;
+    container.thaw()?;
+    drop(turn);
     let ended = container.wait_for(Phase::has_ended);
     if tokio::time::timeout(grace.as_duration(), ended).await.is_ok() {
         return Ok(());
@@ -80,6 +108,7 @@ pub(crate) async fn stop(container: &Arc<Container>, grace: Millis) -> Result<()
 /// Kills everything; returns when the end is known.
 async fn kill(container: &Arc<Container>) -> Result<(), RuntimeError> {
     container.request(Request::KillAll).await;
+    container.thaw()?;
     let ended = container.wait_for(Phase::has_ended);
     if tokio::time::timeout(SHIM_KILL_LIMIT, ended).await.is_ok() {
         return Ok(());
@@ -95,17 +124,24 @@ async fn kill(container: &Arc<Container>) -> Result<(), RuntimeError> {
 
 /// Nothing is left afterwards.
 pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeError> {
-    let Some(container) = inner.container(id) else { return Ok(()) };
-    let _turn = container.turn.lock().await;
-    if matches!(container.phase(), Phase::Starting | Phase::Running { .. }) {
+    let Ok((container, turn)) = inner.take_turn(id).await else { return Ok(()) };
+    if container.phase() != Phase::Created {
         kill(&container).await?;
+    }
+    if container.record.standalone().is_some() {
+        // With `--rm` its last lines are still on their way to a log driver.
+        drop(tokio::time::timeout(FORWARD_LIMIT, container.shared.forwarding.lock()).await);
     }
     let (this, owner) = (Arc::clone(&container), Arc::clone(inner));
     blocking("remove the container", move || {
+        let _turn = turn;
         this.wait_for_shim(SHIM_END_LIMIT)?;
         this.kill_group()?;
         // First the record: a run directory without one is swept at the next start.
         owner.store.discard(&this.dir);
+        if this.record.is_durable() {
+            owner.sync_containers()?;
+        }
         match std::fs::remove_dir_all(&this.run_dir) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 return Err(io_failed("remove the run directory", &this.run_dir)(error));
@@ -115,6 +151,7 @@ pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeEr
         owner.view.remove(&this.record.id);
         owner.forget(&this.record.id);
         owner.release_volumes(&this.record);
+        this.tell(ContainerEvent::Removed);
         this.end_waiting();
         Ok(())
     })
@@ -155,8 +192,9 @@ async fn send_logs(
     .await?;
     loop {
         // Looked at before reading: what was printed before the end is read after it.
-        let phase = container.phase();
-        let ended = phase.has_ended() || phase == Phase::Created && !follow;
+        let is_standing =
+            container.record.standalone().is_some() && container.phase() == Phase::Created;
+        let ended = container.is_over() || is_standing;
         let step = io_failed("read the log", &path);
         let (back, batch) = blocking("read the log", move || {
             let batch = reader.next_batch().map_err(step)?;
@@ -177,6 +215,7 @@ async fn send_logs(
             tokio::select! {
                 biased;
                 () = sender.closed() => return Ok(()),
+                _ = container.wait_for(Phase::has_ended) => {}
                 () = tokio::time::sleep(FOLLOW_PERIOD) => {}
             }
         }
@@ -307,7 +346,13 @@ const SHIM_KILL_LIMIT: Duration = Duration::from_secs(10);
 const KILL_LIMIT: Duration = Duration::from_secs(30);
 
 /// After its report a shim removes the groups and ends.
-const SHIM_END_LIMIT: Duration = Duration::from_secs(15);
+pub(crate) const SHIM_END_LIMIT: Duration = Duration::from_secs(15);
+
+/// For the receiver of a log driver to take the last lines of a container that is removed.
+const FORWARD_LIMIT: Duration = Duration::from_secs(2);
+
+/// Clients that are attached from the start: half of the connections that a shim takes.
+const CLIENTS_MAX: usize = 64;
 
 /// Between two pieces of an archive.
 const CHUNK_LIMIT: Duration = Duration::from_secs(60);

@@ -11,6 +11,7 @@ use shim::proto::{Attach, Decoder, PIECE_BYTES_MAX, Report, Request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::sync::mpsc;
 
 use crate::container::{Container, Phase};
 use crate::fail::io_failed;
@@ -32,14 +33,17 @@ pub enum StreamEvent {
 #[derive(Debug)]
 pub struct Reader {
     program: Arc<Container>,
-    stream: OwnedReadHalf,
+    pieces: mpsc::Receiver<Vec<u8>>,
     decoder: Decoder,
-    buffer: Vec<u8>,
 }
 
 /// The input of a program.
 #[derive(Debug)]
-pub struct Writer(OwnedWriteHalf);
+pub struct Writer {
+    stream: OwnedWriteHalf,
+    /// The program's input is for later clients, too.
+    stays_open: bool,
+}
 
 /// Attaches to the program of a container, or to one that joined it.
 pub(crate) async fn attach(
@@ -48,16 +52,40 @@ pub(crate) async fn attach(
 ) -> Result<(Reader, Writer), RuntimeError> {
     let stream = container.connect().await?;
     let (reader, writer) = UnixStream::into_split(stream);
-    let mut writer = Writer(writer);
+    let stays_open = container.record.standalone().is_some_and(|own| !own.stdin_once);
+    let mut writer = Writer { stream: writer, stays_open };
     let sent = writer.send(Request::Attach(wanted)).await;
     sent.map_err(io_failed("attach to the container", &container.run_dir))?;
-    let reader = Reader {
-        program: Arc::clone(container),
-        stream: reader,
-        decoder: Decoder::default(),
-        buffer: vec![0; BUFFER_BYTES],
-    };
+    let (sender, pieces) = mpsc::channel(PIECES_MAX);
+    tokio::spawn(read_ahead(Arc::clone(container), reader, sender));
+    let reader = Reader { program: Arc::clone(container), pieces, decoder: Decoder::default() };
     Ok((reader, writer))
+}
+
+/// Reads as fast as the reader takes it, and ends with the reader. Once the program has ended the
+/// rest is taken at once: its shim does not stay for a reader that is slow.
+async fn read_ahead(program: Arc<Container>, mut stream: OwnedReadHalf, to: mpsc::Sender<Vec<u8>>) {
+    loop {
+        let room = tokio::select! {
+            biased;
+            room = to.reserve() => room,
+            _ = program.wait_for(Phase::has_ended) => break,
+        };
+        let Ok(room) = room else { return };
+        let mut piece = Vec::with_capacity(BUFFER_BYTES);
+        tokio::select! {
+            biased;
+            () = to.closed() => return,
+            read = stream.read_buf(&mut piece) => match read {
+                Ok(0) | Err(_) => return,
+                Ok(_) => room.send(piece),
+            },
+        }
+    }
+    let mut rest = Vec::new();
+    // A shim that leaves input unread resets the connection, behind all that it has sent.
+    let _ = stream.take(REST_BYTES_MAX).read_to_end(&mut rest).await;
+    let _ = to.send(rest).await;
 }
 
 impl Reader {
@@ -75,10 +103,7 @@ impl Reader {
                     return Some(StreamEvent::Ended(code));
                 }
                 Some(_) => {}
-                None => match self.stream.read(&mut self.buffer).await {
-                    Ok(0) | Err(_) => return None,
-                    Ok(count) => self.decoder.push(&self.buffer[..count]),
-                },
+                None => self.decoder.push(&self.pieces.recv().await?),
             }
         }
     }
@@ -86,7 +111,7 @@ impl Reader {
 
 impl Writer {
     async fn send(&mut self, request: Request) -> std::io::Result<()> {
-        self.0.write_all(&request.encode()).await
+        self.stream.write_all(&request.encode()).await
     }
 
     /// Waits while the program does not take more.
@@ -109,13 +134,19 @@ impl Writer {
         self.send(Request::HangUp).await
     }
 
-    /// There is no more input.
+    /// This client has no more input.
     ///
     /// # Errors
     /// The program has ended.
     pub async fn close(&mut self) -> std::io::Result<()> {
+        if self.stays_open {
+            return Ok(());
+        }
         self.send(Request::CloseInput).await
     }
 }
 
 const BUFFER_BYTES: usize = 64 * 1024;
+const PIECES_MAX: usize = 2;
+/// More than a shim holds for a reader and drains from the pipes at the end.
+const REST_BYTES_MAX: u64 = 64 * 1024 * 1024;

@@ -13,10 +13,11 @@ use std::time::Duration;
 use base::Timestamp;
 use ports::runtime::{Exit, RuntimeError};
 use shim::cgroup::Cgroups;
-use shim::files::{self, ExitRecord, StateRecord};
+use shim::files::{self, ExitRecord, StartRecord, StateRecord};
 
-use crate::container::{ContainerRecord, Phase};
+use crate::container::Phase;
 use crate::fail::refused;
+use crate::record::ContainerRecord;
 
 /// Finds out where a container of an earlier daemon is. Blocks. Whoever gets `Starting` or
 /// `Running` must adopt it.
@@ -27,10 +28,11 @@ pub(crate) fn observe_phase(
     boot_id: &str,
     cgroups: &Cgroups,
 ) -> Phase {
-    for dir in [dir, run_dir] {
-        if let Ok(Some(record)) = files::read_record::<ExitRecord>(&dir.join(files::EXIT)) {
-            return exit_phase(record);
-        }
+    if record.standalone().is_some_and(|own| own.run == 0) {
+        return Phase::Created;
+    }
+    if let Some(ended) = read_exit(record, dir, run_dir) {
+        return ended;
     }
     if record.boot_id != boot_id {
         return Phase::Lost;
@@ -38,15 +40,13 @@ pub(crate) fn observe_phase(
     let lock = run_dir.join(files::LOCK);
     if !lock.exists() {
         // Never started, unless somebody removed the run directory under a running container.
-        let orphaned = !cgroups.processes(&record.cgroup).is_empty();
+        let orphaned =
+            read_start(record, dir).is_some() || !cgroups.processes(&record.cgroup).is_empty();
         return if orphaned { Phase::Lost } else { Phase::Created };
     }
     if matches!(try_lock(&lock), Ok(Some(_))) {
         // Between the two looks the shim may have ended properly.
-        return match files::read_record::<ExitRecord>(&dir.join(files::EXIT)) {
-            Ok(Some(record)) => exit_phase(record),
-            _ => Phase::Lost,
-        };
+        return read_exit(record, dir, run_dir).unwrap_or(Phase::Lost);
     }
     match files::read_record::<StateRecord>(&run_dir.join(files::STATE)) {
         Ok(Some(state)) => {
@@ -56,7 +56,28 @@ pub(crate) fn observe_phase(
     }
 }
 
-pub(crate) fn exit_phase(record: ExitRecord) -> Phase {
+/// The end of the record's run, if its shim has written it down.
+pub(crate) fn read_exit(record: &ContainerRecord, dir: &Path, run_dir: &Path) -> Option<Phase> {
+    let read = |dir: &Path| {
+        files::read_record::<ExitRecord>(&dir.join(files::EXIT)).unwrap_or_else(|error| {
+            tracing::warn!(task.id = %record.id, %error, "unreadable exit record");
+            None
+        })
+    };
+    [dir, run_dir]
+        .into_iter()
+        .filter_map(read)
+        .find(|exit| exit.run == record.run())
+        .map(exit_phase)
+}
+
+/// The start of a standalone container's run, if its shim has written it down.
+pub(crate) fn read_start(record: &ContainerRecord, dir: &Path) -> Option<Timestamp> {
+    let start = files::read_record::<StartRecord>(&dir.join(files::STARTED)).ok()??;
+    (start.run == record.run()).then_some(Timestamp(start.at_ms))
+}
+
+fn exit_phase(record: ExitRecord) -> Phase {
     let exit = Exit { code: record.code, oom: record.oom, at: Timestamp(record.at_ms) };
     match record.failure {
         None => Phase::Exited(exit),
@@ -74,11 +95,13 @@ pub(crate) fn exit_phase(record: ExitRecord) -> Phase {
 pub(crate) fn shim_has_ended(run_dir: &Path, limit: Duration) -> bool {
     let deadline = std::time::Instant::now() + limit;
     let lock = run_dir.join(files::LOCK);
+    let mut pause = Duration::from_micros(200);
     while lock.exists() && !matches!(try_lock(&lock), Ok(Some(_))) {
         if std::time::Instant::now() >= deadline {
             return false;
         }
-        std::thread::sleep(Duration::from_millis(2));
+        std::thread::sleep(pause);
+        pause = (pause * 5 / 4).min(Duration::from_millis(10));
     }
     true
 }

@@ -18,6 +18,7 @@ use shim::executor::propagation;
 use shim::files;
 use types::Labels;
 
+use crate::events::{Events, RuntimeEvent};
 use crate::fail::{invalid, io_failed, refused};
 use crate::now_ms;
 
@@ -42,13 +43,14 @@ pub struct Volume {
 pub(crate) struct VolumeStore {
     dir: PathBuf,
     turn: Mutex<()>,
+    pub(crate) events: Events,
 }
 
 impl VolumeStore {
     pub(crate) fn open(data_dir: &Path) -> Result<Self, RuntimeError> {
         let dir = data_dir.join("volumes");
         fs::create_dir_all(&dir).map_err(io_failed("make the directory of volumes", &dir))?;
-        Ok(Self { dir, turn: Mutex::new(()) })
+        Ok(Self { dir, turn: Mutex::new(()), events: Events::default() })
     }
 
     fn turn(&self) -> MutexGuard<'_, ()> {
@@ -88,7 +90,7 @@ impl VolumeStore {
         types::check_volume_name("name", &wanted.name)
             .map_err(|fault| invalid("name", fault.message))?;
         check_options(&wanted.options)?;
-        let _turn = self.turn();
+        let turn = self.turn();
         if let Some(known) = self.find(&wanted.name)? {
             if !wanted.options.is_empty() && wanted.options != known.options {
                 let name = &wanted.name;
@@ -104,6 +106,8 @@ impl VolumeStore {
             files::write_record(&dir.join(RECORD), &volume)
         };
         made().map_err(io_failed("create the volume", &dir))?;
+        drop(turn);
+        self.events.tell(|| RuntimeEvent::VolumeCreated(volume.name.clone()));
         Ok(volume)
     }
 
@@ -130,6 +134,11 @@ impl VolumeStore {
         })
     }
 
+    /// Mounts those of these volumes that need it.
+    pub(crate) fn mount_named(&self, names: &[String]) -> Result<(), RuntimeError> {
+        names.iter().try_for_each(|name| self.find(name)?.map_or(Ok(()), |one| self.mount(&one)))
+    }
+
     /// Takes back such a mount; nobody has the volume any more.
     pub(crate) fn unmount(&self, name: &str) {
         let path = self.path(name);
@@ -143,7 +152,7 @@ impl VolumeStore {
     /// Removes a volume with all that it holds. The caller has seen to it that nobody has it.
     pub(crate) fn remove(&self, name: &str) -> Result<(), RuntimeError> {
         self.unmount(name);
-        let _turn = self.turn();
+        let turn = self.turn();
         let dir = self.dir.join(name);
         if is_mounted(&self.path(name)) {
             // Else the files of a server would be removed with it.
@@ -151,7 +160,10 @@ impl VolumeStore {
         }
         // First the record: what is left after a crash counts as none.
         let removed = fs::remove_file(dir.join(RECORD)).and_then(|()| fs::remove_dir_all(&dir));
-        removed.map_err(io_failed("remove the volume", &dir))
+        removed.map_err(io_failed("remove the volume", &dir))?;
+        drop(turn);
+        self.events.tell(|| RuntimeEvent::VolumeRemoved(name.to_owned()));
+        Ok(())
     }
 }
 

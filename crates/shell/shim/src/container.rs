@@ -20,6 +20,7 @@ use crate::open_files;
 use crate::process::ProcessIdentity;
 use crate::proto::FailureKind;
 use crate::rootfs::{Root, User, mount_overlay, resolve_user};
+use crate::space::{self, Access};
 use crate::sys::{self, check};
 use crate::volumes;
 
@@ -85,7 +86,8 @@ pub(crate) fn start(
         let (config, process) = complete_joining(dir, launch, container)?;
         return execute(launch, config, Some(process), cgroups);
     }
-    let rootfs = mount_overlay(&launch.layers_dir, &launch.layers, dir)
+    let rootfs = space::open(dir, Access::Write)
+        .and_then(|own| mount_overlay(launch, &own, dir))
         .map_err(step("mount the root filesystem"))?;
     volumes::mount_images(&launch.layers_dir, &launch.more.images)
         .map_err(step("mount an image"))?;
@@ -93,6 +95,10 @@ pub(crate) fn start(
     cgroups
         .create(&launch.cgroup, &config.linux.resources)
         .map_err(step("make the container's group"))?;
+    if !launch.more.donors.iter().all(ProcessIdentity::is_alive) {
+        let message = "a container whose namespaces it joins does not run any more".to_owned();
+        return Err(StartFailure::new(FailureKind::Other, message));
+    }
     execute(launch, config, None, cgroups)
 }
 
@@ -230,6 +236,15 @@ fn set_home(env: &mut Vec<String>, user: &User) {
         env.retain(|entry| !entry.starts_with("HOME="));
         env.push(format!("HOME={}", user.home));
     }
+}
+
+/// Makes the working directory as the start would.
+pub(crate) fn make_workdir_of(
+    root: &Root,
+    launch: &Launch,
+    config: &Config,
+) -> Result<(), StartFailure> {
+    make_workdir(root, &config.process.cwd, &find_user(root, launch)?)
 }
 
 /// A missing working directory is made, owned by the user, as docker does.

@@ -3,12 +3,13 @@
 //! Owns: names inside a container's two directories and the atomic way to write them.
 //! Does not know: what the records mean to the cluster.
 //! Invariant: a record is either absent or whole: written beside its name, synced, renamed, and the
-//! directory synced.
+//! directory synced. A volatile one is whole until the machine goes down.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,10 @@ pub const SPEC: &str = "spec.json";
 pub const CONFIG: &str = "config.json";
 /// How the container ended, in the container's directory: it outlives a reboot.
 pub const EXIT: &str = "exit.json";
+/// Start of the latest run of a standalone container, in the container's directory.
+pub const STARTED: &str = "started.json";
+/// Mount point of another container's `/dev/shm`, in the shim's mount namespace only.
+pub const SHM: &str = "shm";
 /// The shim's own complaints.
 pub const SHIM_LOG: &str = "shim.log";
 /// Mount point of the root filesystem, in the shim's mount namespace only.
@@ -62,6 +67,16 @@ pub struct ExitRecord {
     /// Why the program never ran, when it never did.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
+    /// The run that has ended: see [`crate::launch::More::run`].
+    #[serde(default, skip_serializing_if = "crate::launch::is_default")]
+    pub run: u64,
+}
+
+/// A run of a standalone container whose program has been executed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartRecord {
+    pub run: u64,
+    pub at_ms: u64,
 }
 
 /// Writes `value` as JSON so that after a crash the file is the old one, the new one or absent.
@@ -88,6 +103,22 @@ pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()?;
     fs::rename(&beside, path)?;
     File::open(parent)?.sync_all()
+}
+
+/// As [`write_record`], for a record that need not outlive a power cut.
+pub fn write_volatile_record<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
+    write_volatile(path, &serde_json::to_vec(value)?)
+}
+
+/// Replaces a file atomically without waiting for the disk.
+pub fn write_volatile(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let beside = beside(path);
+    fs::write(&beside, bytes)?;
+    // A rename over a file makes ext4 write the new one out (ext4(5), `auto_da_alloc`).
+    match renameat2(AT_FDCWD, &beside, AT_FDCWD, path, RenameFlags::RENAME_EXCHANGE) {
+        Ok(()) => fs::remove_file(&beside),
+        Err(_) => fs::rename(&beside, path),
+    }
 }
 
 fn beside(path: &Path) -> PathBuf {
@@ -132,8 +163,14 @@ mod tests {
             ),
             &state,
         );
-        let exit =
-            ExitRecord { format: 1, code: 137, oom: true, at_ms: 1_767_225_600_001, failure: None };
+        let exit = ExitRecord {
+            format: 1,
+            code: 137,
+            oom: true,
+            at_ms: 1_767_225_600_001,
+            failure: None,
+            run: 0,
+        };
         check(r#"{"format":1,"code":137,"oom":true,"at_ms":1767225600001}"#, &exit);
         let failed =
             ExitRecord { code: 127, oom: false, failure: Some("exec: \"x\"".into()), ..exit };
@@ -187,7 +224,7 @@ mod tests {
     #[test]
     fn a_later_release_may_add_fields() {
         let text = r#"{"format":1,"code":0,"oom":false,"at_ms":5,"signal":"none"}"#;
-        let exit = ExitRecord { format: 1, code: 0, oom: false, at_ms: 5, failure: None };
+        let exit = ExitRecord { format: 1, code: 0, oom: false, at_ms: 5, failure: None, run: 0 };
         check(text, &exit);
     }
 }

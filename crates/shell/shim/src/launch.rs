@@ -73,6 +73,21 @@ pub struct More {
     /// The first process of the container that a program joins.
     #[serde(skip_serializing_if = "is_default")]
     pub join: Option<ProcessIdentity>,
+    /// Number of this run of a standalone container, from 1. Zero for a task's, which runs once.
+    #[serde(skip_serializing_if = "is_default")]
+    pub run: u64,
+    /// Nothing of it is used after a reboot, so neither its layer nor its records are synced.
+    #[serde(skip_serializing_if = "is_default")]
+    pub volatile: bool,
+    /// Group of the shim itself. `None`: beside the container's.
+    #[serde(skip_serializing_if = "is_default")]
+    pub shims_group: Option<PathBuf>,
+    /// First processes of the containers whose namespaces the configuration names by their pids.
+    #[serde(skip_serializing_if = "is_default")]
+    pub donors: Vec<ProcessIdentity>,
+    /// First process of the container whose `/dev/shm` is mounted at [`crate::files::SHM`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub shm_of: Option<ProcessIdentity>,
 }
 
 /// A volume that something is to be done with before it is mounted.
@@ -127,6 +142,6 @@ pub struct HealthPlan {
     pub start_interval_ms: u64,
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

@@ -24,6 +24,7 @@ pub mod open_files;
 pub mod process;
 pub mod proto;
 pub mod rootfs;
+pub mod view;
 
 mod container;
 mod device;
@@ -39,6 +40,9 @@ use std::path::PathBuf;
 /// Until when the container may run without a further word of the daemon, in milliseconds of
 /// `CLOCK_BOOTTIME`.
 pub const LEASE_VARIABLE: &str = "SHOAL_LEASE";
+
+/// Number of clients that attach right after the start and must miss none of the output.
+pub const READERS_VARIABLE: &str = "SHOAL_READERS";
 
 /// First argument that makes the binary a shim.
 pub const SUBCOMMAND: &str = "shim";

@@ -25,6 +25,8 @@ pub struct Config {
     pub linux: Linux,
     #[serde(default, skip_serializing_if = "Hooks::is_empty")]
     pub hooks: Hooks,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub annotations: BTreeMap<String, String>,
 }
 
 /// Programs of the host, by the moment at which they run.
@@ -224,6 +226,43 @@ pub struct Resources {
     pub cpu: Option<Cpu>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pids: Option<Pids>,
+    #[serde(rename = "blockIO", skip_serializing_if = "Option::is_none")]
+    pub block_io: Option<BlockIo>,
+}
+
+/// Weights lie between 10 and 1000.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct BlockIo {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub weight: Option<u16>,
+    #[serde(rename = "weightDevice", skip_serializing_if = "Vec::is_empty")]
+    pub weights: Vec<DeviceWeight>,
+    #[serde(rename = "throttleReadBpsDevice", skip_serializing_if = "Vec::is_empty")]
+    pub read_bps: Vec<DeviceRate>,
+    #[serde(rename = "throttleWriteBpsDevice", skip_serializing_if = "Vec::is_empty")]
+    pub write_bps: Vec<DeviceRate>,
+    #[serde(rename = "throttleReadIOPSDevice", skip_serializing_if = "Vec::is_empty")]
+    pub read_iops: Vec<DeviceRate>,
+    #[serde(rename = "throttleWriteIOPSDevice", skip_serializing_if = "Vec::is_empty")]
+    pub write_iops: Vec<DeviceRate>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DeviceWeight {
+    pub major: u32,
+    pub minor: u32,
+    pub weight: u64,
+}
+
+/// Bytes or operations a second; zero is no limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DeviceRate {
+    pub major: u32,
+    pub minor: u32,
+    pub rate: u64,
 }
 
 /// Rule for a container's access to devices; the last rule that matches counts.
@@ -257,6 +296,8 @@ pub struct Memory {
     pub swap: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub swappiness: Option<u64>,
+    #[serde(rename = "disableOOMKiller", skip_serializing_if = "Option::is_none")]
+    pub disable_oom_killer: Option<bool>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

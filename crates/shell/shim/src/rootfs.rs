@@ -15,7 +15,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::{Mode, mkdirat};
 
-use crate::space::{self, Access};
+use crate::launch::Launch;
 
 /// Leaves the daemon's mount namespace, so that what is mounted from now on is gone with this
 /// process. Unmounts of the daemon still arrive here.
@@ -26,60 +26,37 @@ pub(crate) fn leave_mount_namespace() -> io::Result<()> {
     Ok(())
 }
 
-/// Mounts `layers` (relative to `layers_dir`, lowest first) with an upper directory below `dir` on
-/// `dir/rootfs`.
+/// Mounts the layers of `launch` with the upper directory below `own` on `dir/rootfs`.
 ///
-/// Never `volatile`, though that saves the kernel a sync at the end: after one write error on the
-/// disk, of whatever file, every later sync in such a mount fails, and new ones are refused
-/// (`Documentation/filesystems/overlayfs.rst`, "Volatile mount"). And what a program has synced is
-/// to be there after a power cut, for those who copy it out.
-pub(crate) fn mount_overlay(
-    layers_dir: &Path,
-    layers: &[String],
-    dir: &Path,
-) -> io::Result<PathBuf> {
-    let own = space::open(dir, Access::Write)?;
-    std::env::set_current_dir(layers_dir)?;
+/// `volatile` saves the kernel a sync of the whole file system at the end, and is only for a layer
+/// that goes with its container: after one write error on the disk, of whatever file, every later
+/// sync in such a mount fails, and new ones are refused
+/// (`Documentation/filesystems/overlayfs.rst`, "Volatile mount").
+pub(crate) fn mount_overlay(launch: &Launch, own: &Path, dir: &Path) -> io::Result<PathBuf> {
+    std::env::set_current_dir(&launch.layers_dir)?;
     let rootfs = dir.join(crate::files::ROOTFS);
-    let lower: Vec<&str> = layers.iter().rev().map(String::as_str).collect();
-    let upper = own.join("upper");
-    let work = own.join("work");
+    let lower: Vec<&str> = launch.layers.iter().rev().map(String::as_str).collect();
+    let (upper, work) = (own.join("upper"), own.join("work"));
+    // Whatever the kernel's defaults are, the upper directory holds whole files under their own
+    // names: it is read as a layer.
     let data = format!(
-        "lowerdir={},upperdir={},workdir={}",
+        "lowerdir={},upperdir={},workdir={},index=off,redirect_dir=off,metacopy=off",
         lower.join(":"),
         upper.display(),
         work.display()
     );
-    let flags = MsFlags::empty();
-    let mounted = mount(Some("overlay"), &rootfs, Some("overlay"), flags, Some(data.as_str()));
+    let with = |data: &str| {
+        // The mark of an earlier volatile mount, which the kernel refuses to go on from.
+        let _ = std::fs::remove_dir_all(work.join("work/incompat"));
+        mount(Some("overlay"), &rootfs, Some("overlay"), MsFlags::empty(), Some(data))
+    };
+    let mounted = match launch.more.volatile {
+        true => with(&format!("{data},volatile")).or_else(|_| with(&data)),
+        false => with(&data),
+    };
     std::env::set_current_dir("/")?;
     mounted?;
     Ok(rootfs)
-}
-
-/// The file tree of a container that has ended, to be read only. Blocks; it is mounted for nobody
-/// else and gone with the last descriptor of it.
-///
-/// # Errors
-/// When the kernel refuses it.
-pub fn open_ended(layers_dir: &Path, layers: &[String], dir: &Path) -> io::Result<Root> {
-    let mount_it = || {
-        // Mounts and the working directory of this thread alone.
-        unshare(CloneFlags::CLONE_FS)?;
-        leave_mount_namespace()?;
-        let own = space::open(dir, Access::Read)?;
-        std::env::set_current_dir(layers_dir)?;
-        let upper = own.join("upper").display().to_string();
-        let lower = layers.iter().rev().map(String::as_str);
-        let all: Vec<&str> = std::iter::once(upper.as_str()).chain(lower).collect();
-        let (rootfs, data) =
-            (dir.join(crate::files::ROOTFS), format!("lowerdir={}", all.join(":")));
-        let flags = MsFlags::MS_RDONLY;
-        mount(Some("overlay"), &rootfs, Some("overlay"), flags, Some(data.as_str()))?;
-        Root::open(&rootfs)
-    };
-    let opened = std::thread::scope(|scope| scope.spawn(mount_it).join());
-    opened.unwrap_or_else(|_| Err(io::Error::other("the thread that mounts has ended")))
 }
 
 /// A directory that lookups do not leave.
@@ -256,7 +233,7 @@ pub enum UserError {
     #[error("unable to find group {0}: no matching entries in group file")]
     NoGroup(String),
     /// Numbers lie between 0 and 2147483647.
-    #[error("user or group number {0} is out of range (0 to 2147483647)")]
+    #[error("uids and gids must be in range 0-2147483647")]
     Range(String),
 }
 
@@ -268,7 +245,8 @@ pub fn resolve_user(
     passwd: &str,
     group: &str,
 ) -> Result<User, UserError> {
-    let (name, primary) = user.split_once(':').unwrap_or((user, ""));
+    let mut parts = user.split(':');
+    let (name, primary) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
     let name = if name.is_empty() { "0" } else { name };
     let number = parse_number(name)?;
     let entry = passwd
@@ -346,7 +324,8 @@ fn find_group(wanted: &str, group: &str) -> Result<u32, UserError> {
 
 /// `None` for a name.
 fn parse_number(text: &str) -> Result<Option<u32>, UserError> {
-    if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
+    let digits = text.strip_prefix('-').unwrap_or(text);
+    if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return Ok(None);
     }
     match text.parse::<u32>() {

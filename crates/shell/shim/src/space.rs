@@ -21,9 +21,7 @@ pub(crate) fn open(dir: &Path, access: Access) -> io::Result<PathBuf> {
     if !image.exists() {
         return Ok(dir.to_owned());
     }
-    if access == Access::Read {
-        wait_for_writer(&image)?;
-    }
+    wait_for_writer(&image)?;
     let file = OpenOptions::new().read(true).write(access == Access::Write).open(&image)?;
     // Busy while the mount is, and free when this descriptor and the mount are gone.
     let (_device, path) = attach(&file, access)?;
@@ -31,8 +29,9 @@ pub(crate) fn open(dir: &Path, access: Access) -> io::Result<PathBuf> {
         Access::Write => MsFlags::MS_NOATIME,
         Access::Read => MsFlags::MS_RDONLY,
     };
-    // What is deleted inside is given back to the host's disk.
-    let data = (access == Access::Write).then_some("discard");
+    // What is deleted inside is given back to the host's disk. A journal that a crash has left
+    // cannot be replayed on a read-only device.
+    let data = Some(if access == Access::Write { "discard" } else { "noload" });
     mount(Some(&path), &at, Some("ext4"), flags, data)?;
     for name in ["upper", "work"] {
         match std::fs::create_dir(at.join(name)) {
@@ -66,7 +65,7 @@ fn wait_for_writer(image: &Path) -> io::Result<()> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Access {
+pub enum Access {
     Read,
     Write,
 }

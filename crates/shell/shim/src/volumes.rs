@@ -15,11 +15,13 @@ use std::path::Path;
 
 use nix::fcntl::{AtFlags, OFlag, RenameFlags, openat, readlinkat, renameat, renameat2};
 use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, setns};
 use nix::sys::stat::{FileStat, Mode, SFlag, UtimensatFlags, fstatat, mkdirat, mknodat, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, fchownat, symlinkat};
 
 use crate::launch::{ImageUse, SharedSource, VolumeUse};
+use crate::process::ProcessIdentity;
 use crate::rootfs::Root;
 use crate::sys;
 
@@ -81,6 +83,18 @@ pub(crate) fn take_shared(sources: &[SharedSource]) -> io::Result<Vec<(OwnedFd, 
     sources.iter().map(|one| Ok((sys::copy_mounts(&one.source)?, one.at.as_path()))).collect()
 }
 
+/// Copies the mount of another container's `/dev/shm`, which only works from among its mounts.
+pub(crate) fn take_shm(donor: &ProcessIdentity) -> io::Result<OwnedFd> {
+    let own = File::open("/proc/self/ns/mnt")?;
+    let theirs =
+        File::open(format!("/proc/{}/ns/mnt", donor.pid)).ok().filter(|_| donor.is_alive());
+    let gone = || io::Error::other("the container whose memory it shares does not run any more");
+    setns(theirs.ok_or_else(gone)?, CloneFlags::CLONE_NEWNS)?;
+    let copy = sys::copy_mounts(Path::new("/dev/shm"));
+    setns(own, CloneFlags::CLONE_NEWNS)?;
+    copy
+}
+
 /// To be called among our own mounts.
 pub(crate) fn place_shared(taken: Vec<(OwnedFd, &Path)>) -> io::Result<()> {
     taken.into_iter().try_for_each(|(copy, at)| {
@@ -98,6 +112,7 @@ fn bind_below(root: &Root, subpath: &Path, at: &Path) -> io::Result<()> {
     if fs::metadata(&path)?.is_dir() {
         fs::create_dir_all(at)?;
     } else {
+        fs::create_dir_all(at.parent().unwrap_or(at))?;
         File::create(at)?;
     }
     mount(Some(path.as_str()), at, NONE, MsFlags::MS_BIND, NONE)?;

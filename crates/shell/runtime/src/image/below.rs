@@ -46,10 +46,10 @@ impl Below {
         Ok(None)
     }
 
-    /// Names in the root directory.
-    pub(super) fn root_names(&self) -> io::Result<BTreeSet<OsString>> {
+    /// Names that any layer has in a directory, also those that a higher one hides.
+    pub(super) fn names(&self, path: &Path) -> io::Result<BTreeSet<OsString>> {
         let mut names = BTreeSet::new();
-        for layer in self.layers.iter() {
+        for layer in self.directory(path)?.iter() {
             for entry in std::fs::read_dir(fd_path(layer))? {
                 names.insert(entry?.file_name());
             }

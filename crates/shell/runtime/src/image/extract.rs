@@ -1,4 +1,4 @@
-//! Archives unpacked into the file tree of a container that runs.
+//! Archives unpacked into the file tree of a container.
 //!
 //! Owns: docker's rules about what may replace what.
 //! Does not know: how the tree is reached. Invariant: nothing outside the root is made or changed,

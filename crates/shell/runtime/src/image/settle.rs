@@ -266,7 +266,7 @@ impl Settler {
         let (mut removed, emptied) = (self.removed.clone(), self.emptied.clone());
         if emptied.contains(Path::new("")) {
             // The mark of the root itself is not looked at.
-            removed.extend(self.below.root_names()?.into_iter().map(PathBuf::from));
+            removed.extend(self.below.names(Path::new(""))?.into_iter().map(PathBuf::from));
         }
         for path in emptied.iter().filter(|path| path.file_name().is_some()) {
             let is_there = self.layer.find(path)?.is_some_and(|(_, stat)| is_dir(&stat));

@@ -22,8 +22,22 @@ use super::files::{Attributes, OPAQUE, attribute, fd_path, is_whiteout, kind, li
 
 /// Writes the directory of a layer as its archive.
 pub(super) fn write_layer(files: &Path, out: &mut dyn Write) -> io::Result<()> {
-    let (from, top) = (PathBuf::from("."), PathBuf::new());
-    write(TreePart { root: Root::open(files)?, from, top, over: Vec::new() }, true, out)
+    write(TreePart::whole(Root::open(files)?), Source::Stored, out)
+}
+
+/// Writes a container's own layer, which may change meanwhile.
+pub(crate) fn write_own_layer(root: Root, out: &mut dyn Write) -> io::Result<()> {
+    write(TreePart::whole(root), Source::Own, out)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    /// A layer of an image.
+    Stored,
+    /// The layer of a container.
+    Own,
+    /// The tree that a container sees.
+    Seen,
 }
 
 /// A part of what a container sees.
@@ -35,27 +49,26 @@ pub(crate) struct TreePart {
     /// The name that it has in the archive. `.` stays with each name below it, as docker's clients
     /// put theirs in its place.
     pub(crate) top: PathBuf,
-    pub(crate) over: Vec<Over>,
 }
 
-/// Mount that lies over a path, such as a volume.
-#[derive(Debug)]
-pub(crate) struct Over {
-    pub(crate) at: PathBuf,
-    pub(crate) root: Root,
-    /// In that root.
-    pub(crate) name: PathBuf,
+impl TreePart {
+    /// Everything below a root, by its own names.
+    pub(crate) fn whole(root: Root) -> Self {
+        Self { root, from: PathBuf::from("."), top: PathBuf::new() }
+    }
 }
 
 /// Writes what a container sees, which may change meanwhile.
 pub(crate) fn write_seen(seen: TreePart, out: &mut dyn Write) -> io::Result<()> {
-    write(seen, false, out)
+    write(seen, Source::Seen, out)
 }
 
-fn write(seen: TreePart, is_layer: bool, out: &mut dyn Write) -> io::Result<()> {
+fn write(seen: TreePart, source: Source, out: &mut dyn Write) -> io::Result<()> {
     // A directory comes before what is in it, and names in their order.
     let mut waiting = vec![seen.from.clone()];
-    let mut layer = Tree { seen, is_layer, archive: Builder::new(out), linked: BTreeMap::new() };
+    let (is_layer, may_change) = (source != Source::Seen, source != Source::Stored);
+    let mut layer =
+        Tree { seen, is_layer, may_change, archive: Builder::new(out), linked: BTreeMap::new() };
     while let Some(path) = waiting.pop() {
         let mut inside = layer.add(&path)?;
         inside.sort_by(|a, b| b.cmp(a));
@@ -69,6 +82,7 @@ struct Tree<'a> {
     seen: TreePart,
     /// Signs of overlayfs are marks for lower layers; else they are not seen.
     is_layer: bool,
+    may_change: bool,
     archive: Builder<&'a mut dyn Write>,
     /// First names of files that have several.
     linked: BTreeMap<(u64, u64), PathBuf>,
@@ -78,9 +92,9 @@ impl Tree<'_> {
     /// Adds one entry; gives the names in a directory.
     fn add(&mut self, path: &Path) -> io::Result<Vec<OsString>> {
         // Without links on the way: a program inside may put one there while this reads.
-        let fd = match self.open(path) {
+        let fd = match self.seen.root.open_plain(path, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
             // It was removed since its directory was read.
-            Err(error) if !self.is_layer && error.kind() == io::ErrorKind::NotFound => {
+            Err(error) if self.may_change && error.kind() == io::ErrorKind::NotFound => {
                 return Ok(Vec::new());
             }
             opened => opened?,
@@ -131,10 +145,12 @@ impl Tree<'_> {
         attributes: &Attributes,
         mut header: Header,
     ) -> io::Result<Vec<OsString>> {
-        // The name ends with a slash.
-        self.describe(attributes, &mut header, &path.join(""), None)?;
-        header.set_entry_type(EntryType::Directory);
-        self.put(&mut header, &path.join(""), io::empty())?;
+        if self.is_layer || !self.named(path).as_os_str().is_empty() {
+            // The name ends with a slash.
+            self.describe(attributes, &mut header, &path.join(""), None)?;
+            header.set_entry_type(EntryType::Directory);
+            self.put(&mut header, &path.join(""), io::empty())?;
+        }
         if self.is_layer && attribute(fd, OPAQUE)?.as_deref() == Some(b"y") {
             self.mark(Some(path), b".wh..opq")?;
         }
@@ -164,24 +180,6 @@ impl Tree<'_> {
         header.set_device_minor(number(minor(stat.st_rdev)))?;
         self.describe(attributes, &mut header, path, None)?;
         self.put(&mut header, path, io::empty())
-    }
-
-    /// Without links on the way.
-    fn open(&self, path: &Path) -> io::Result<OwnedFd> {
-        let flags = OFlag::O_PATH | OFlag::O_NOFOLLOW;
-        let over = self
-            .seen
-            .over
-            .iter()
-            .filter_map(|over| Some((path.strip_prefix(&over.at).ok()?, over)));
-        match over.min_by_key(|(rest, _)| rest.components().count()) {
-            // A slash after it would say that it is a directory.
-            Some((rest, over)) if rest.as_os_str().is_empty() => {
-                over.root.open_plain(&over.name, flags)
-            }
-            Some((rest, over)) => over.root.open_plain(&over.name.join(rest), flags),
-            None => self.seen.root.open_plain(path, flags),
-        }
     }
 
     /// The name of a path in the archive.

@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 use shim::logfile::LINE_BYTES_MAX;
 use types::{LogAddress, LogDriver, container_id_of};
 
-use crate::container::ContainerRecord;
+use crate::record::ContainerRecord;
 
 /// Everything about one container that stands in its messages.
 pub(super) struct Form {

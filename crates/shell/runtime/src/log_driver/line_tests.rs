@@ -12,6 +12,7 @@ fn form(name: &str, options: &[(&str, &str)], to: &LogAddress) -> Form {
     let driver = LogDriver { name: name.into(), options: options.collect() };
     let labels = ["app.name", "app.part", "other"].map(|key| (key.to_owned(), "x".to_owned()));
     let record = ContainerRecord {
+        owner: crate::record::Owner::Task,
         id: "one".into(),
         name: "web.1".into(),
         shown: DisplayFacts { labels: labels.into(), ..DisplayFacts::default() },

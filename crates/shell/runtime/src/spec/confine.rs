@@ -9,6 +9,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use ports::runtime::{ContainerConfig, RuntimeError};
+use shim::executor::os_text;
 use shim::oci::{Device, DeviceRule, Linux, Namespace, NamespaceKind};
 use types::{ContainerSpec, DeviceMapping, Privileges};
 
@@ -115,10 +116,12 @@ impl Confinement {
         for mapping in &spec.host.devices {
             let found = find_devices(mapping);
             if found.is_empty() {
+                let path = &mapping.path_on_host;
+                let reason = fs::metadata(path)
+                    .map_or_else(|error| os_text(&error), |_| "not a device node".into());
                 let problem = format!(
-                    "error gathering device information while adding custom device \"{}\": no such \
-                     device on this node",
-                    mapping.path_on_host
+                    "error gathering device information while adding custom device {path:?}: \
+                     {reason}"
                 );
                 return Err(refused("give the container a device", problem));
             }
@@ -235,27 +238,29 @@ fn thermal_counters(cpus: &Path) -> Vec<PathBuf> {
 /// Below `/dev`, and never a container's: it has its own.
 const HOSTS_OWN: [&str; 5] = ["pts", "shm", "fd", "mqueue", ".udev"];
 
-const APPARMOR: &str = "/sys/kernel/security/apparmor";
+pub(crate) const APPARMOR: &str = "/sys/kernel/security/apparmor";
 const SELINUX: &str = "/sys/fs/selinux/enforce";
 
-const MASKED_PATHS: &[&str] = &[
-    "/proc/asound",
+/// Paths that a container does not see unless it asks for it.
+pub const MASKED_PATHS: &[&str] = &[
     "/proc/acpi",
+    "/proc/asound",
     "/proc/interrupts",
     "/proc/kcore",
     "/proc/keys",
     "/proc/latency_stats",
-    "/proc/timer_list",
-    "/proc/timer_stats",
     "/proc/sched_debug",
     "/proc/scsi",
-    "/sys/firmware",
+    "/proc/timer_list",
+    "/proc/timer_stats",
     "/sys/devices/virtual/powercap",
+    "/sys/firmware",
 ];
 
 const CPUS: &str = "/sys/devices/system/cpu";
 
-const READONLY_PATHS: &[&str] =
+/// Paths that a container cannot write unless it asks for it.
+pub const READONLY_PATHS: &[&str] =
     &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 
 #[cfg(test)]

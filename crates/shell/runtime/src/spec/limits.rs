@@ -4,9 +4,100 @@
 //! Does not know: where they are written.
 //! Invariant: zero is no limit.
 
-use ports::runtime::ContainerConfig;
-use shim::oci::{Cpu, Memory, Pids, Resources, Rlimit};
+use std::os::unix::fs::MetadataExt;
+
+use ports::runtime::{ContainerConfig, RuntimeError};
+use shim::executor::os_text;
+use shim::oci::{BlockIo, Cpu, DeviceRate, DeviceWeight, Memory, Pids, Resources, Rlimit};
 use types::Ulimit;
+
+use crate::HostFeatures;
+use crate::fail::refused;
+
+/// Limits of a standalone container, with docker's names and units. Zero is not set.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Limits {
+    pub memory: i64,
+    pub memory_reservation: i64,
+    /// Memory and swap together; -1 is no limit.
+    pub memory_swap: i64,
+    pub memory_swappiness: Option<u64>,
+    pub oom_kill_disable: bool,
+    pub nano_cpus: i64,
+    pub cpu_shares: i64,
+    pub cpu_period: i64,
+    pub cpu_quota: i64,
+    pub pids: i64,
+    pub cpuset_cpus: String,
+    pub cpuset_mems: String,
+    pub blkio_weight: u16,
+    /// By the paths of the devices, as the rates.
+    pub blkio_weight_devices: Vec<(String, u64)>,
+    pub read_bps: Vec<(String, u64)>,
+    pub write_bps: Vec<(String, u64)>,
+    pub read_iops: Vec<(String, u64)>,
+    pub write_iops: Vec<(String, u64)>,
+}
+
+impl Limits {
+    /// Without rules for devices.
+    pub(crate) fn resources(&self, host: &HostFeatures) -> Result<Resources, RuntimeError> {
+        let set = |number: i64| (number != 0).then_some(number);
+        let positive = |number: i64| u64::try_from(number).ok().filter(|number| *number > 0);
+        let mut cpu = Cpu {
+            shares: positive(self.cpu_shares),
+            quota: set(self.cpu_quota),
+            period: positive(self.cpu_period),
+            cpus: self.cpuset_cpus.clone(),
+            mems: self.cpuset_mems.clone(),
+        };
+        set_share_of_time(&mut cpu, positive(self.nano_cpus).unwrap_or(0));
+        let twice = (self.memory > 0).then(|| self.memory.saturating_mul(2));
+        let memory = Memory {
+            limit: set(self.memory),
+            reservation: set(self.memory_reservation),
+            swap: set(self.memory_swap).or(twice).filter(|_| host.swap_limit),
+            swappiness: self.memory_swappiness,
+            disable_oom_killer: self.oom_kill_disable.then_some(true),
+        };
+        let weight =
+            |DeviceRate { major, minor, rate }| DeviceWeight { major, minor, weight: rate };
+        let block_io = BlockIo {
+            weight: (self.blkio_weight > 0).then_some(self.blkio_weight),
+            weights: by_numbers(&self.blkio_weight_devices)?.into_iter().map(weight).collect(),
+            read_bps: by_numbers(&self.read_bps)?,
+            write_bps: by_numbers(&self.write_bps)?,
+            read_iops: by_numbers(&self.read_iops)?,
+            write_iops: by_numbers(&self.write_iops)?,
+        };
+        Ok(Resources {
+            devices: Vec::new(),
+            cpu: (cpu != Cpu::default()).then_some(cpu),
+            memory: (memory != Memory::default()).then_some(memory),
+            pids: set(self.pids).map(|limit| Pids { limit }),
+            block_io: (block_io != BlockIo::default()).then_some(block_io),
+        })
+    }
+}
+
+fn by_numbers(devices: &[(String, u64)]) -> Result<Vec<DeviceRate>, RuntimeError> {
+    let one = |(path, rate): &(String, u64)| {
+        let missing =
+            |error| refused("limit a device", format!("stat {path}: {}", os_text(&error)));
+        let device = std::fs::metadata(path).map_err(missing)?.rdev();
+        Ok(DeviceRate { major: libc::major(device), minor: libc::minor(device), rate: *rate })
+    };
+    devices.iter().map(one).collect()
+}
+
+/// Sets nanoseconds of processor time a second, as microseconds a period.
+fn set_share_of_time(cpu: &mut Cpu, nanos: u64) {
+    if nanos > 0 {
+        let quota = (nanos / (1_000_000_000 / CPU_PERIOD_US)).max(CPU_QUOTA_MIN_US);
+        cpu.quota = Some(i64::try_from(quota).unwrap_or(i64::MAX));
+        cpu.period = Some(CPU_PERIOD_US);
+    }
+}
 
 pub(super) fn resources(config: &ContainerConfig, swap_limit: bool) -> Resources {
     let (limits, host) = (&config.resources.limits, &config.spec.host);
@@ -16,12 +107,7 @@ pub(super) fn resources(config: &ContainerConfig, swap_limit: bool) -> Resources
         mems: host.cpuset_mems.clone(),
         ..Cpu::default()
     };
-    if limits.cpu_nanos > 0 {
-        // Nanoseconds of processor time a second, as microseconds a period.
-        let quota = (limits.cpu_nanos / (1_000_000_000 / CPU_PERIOD_US)).max(CPU_QUOTA_MIN_US);
-        cpu.quota = Some(i64::try_from(quota).unwrap_or(i64::MAX));
-        cpu.period = Some(CPU_PERIOD_US);
-    }
+    set_share_of_time(&mut cpu, limits.cpu_nanos);
     let pids =
         (limits.pids > 0).then(|| Pids { limit: i64::try_from(limits.pids).unwrap_or(i64::MAX) });
     Resources {
@@ -41,7 +127,7 @@ fn memory(config: &ContainerConfig, swap_limit: bool) -> Memory {
         Some(swap) => limit.saturating_add(swap),
     };
     let swappiness = config.resources.memory_swappiness.and_then(|value| u64::try_from(value).ok());
-    Memory { limit: Some(limit), swap: swap_limit.then_some(swap), swappiness, reservation: None }
+    Memory { limit: Some(limit), swap: swap_limit.then_some(swap), swappiness, ..Memory::default() }
 }
 
 pub(super) fn rlimits(ulimits: &[Ulimit]) -> Vec<Rlimit> {

@@ -17,9 +17,11 @@ use ports::runtime::{ContainerConfig, RuntimeError};
 use shim::launch::{HealthPlan, ImageUse, SharedSource, VolumeUse};
 use shim::oci::{Config, Process, Root};
 
-pub(crate) use self::confine::{Confinement, find_devices};
+pub(crate) use self::confine::{APPARMOR, Confinement, find_devices};
+pub use self::confine::{MASKED_PATHS, READONLY_PATHS};
 pub(crate) use self::dockers::VIEW;
-pub(crate) use self::mounts::{MountPlan, Sources, inside};
+pub use self::limits::Limits;
+pub(crate) use self::mounts::{MountPlan, Sources, all as all_mounts, inside};
 use crate::capability;
 use crate::fail::invalid;
 use crate::image::{ExecutionConfig, ImageConfig};

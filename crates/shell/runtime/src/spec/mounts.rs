@@ -14,7 +14,7 @@ use types::{BindOptions, FileReference, Mount, MountKind, TmpfsOptions, VolumeOp
 
 use super::dockers::stand_in;
 use crate::fail::{invalid, io_failed, refused};
-use crate::kernel;
+use crate::{hostfiles, kernel};
 
 /// Where volumes and images of this node are.
 pub(crate) trait Sources {
@@ -215,13 +215,19 @@ fn memory(tmpfs: &TmpfsOptions) -> Vec<String> {
 }
 
 /// All mounts of a container.
-pub(super) fn all(config: &ContainerConfig, dir: &Path, wanted: &MountPlan) -> Vec<OciMount> {
+pub(crate) fn all(config: &ContainerConfig, dir: &Path, wanted: &MountPlan) -> Vec<OciMount> {
     let spec = &config.spec;
     let mut all: Vec<OciMount> = FILESYSTEMS.iter().map(filesystem).collect();
     let shared = Path::new(SHARED_MEMORY);
     if spec.host.ipc_mode == "none" {
         all.retain(|mount| mount.destination != shared);
     }
+    let foreign = match spec.host.ipc_mode.as_str() {
+        "host" => Some(SHARED_MEMORY.to_owned()),
+        mode => {
+            mode.starts_with("container:").then(|| dir.join(shim::files::SHM).display().to_string())
+        }
+    };
     for mount in &mut all {
         if spec.host.privileged && mount.destination.starts_with("/sys") {
             mount.options.retain(|word| word != "ro");
@@ -230,11 +236,11 @@ pub(super) fn all(config: &ContainerConfig, dir: &Path, wanted: &MountPlan) -> V
             mount.options.retain(|word| !word.starts_with("size="));
             mount.options.push(format!("size={}", spec.host.shm_size));
         }
-        if spec.host.ipc_mode == "host" && mount.destination == shared {
+        if let Some(source) = foreign.as_ref().filter(|_| mount.destination == shared) {
             let options = words("rbind,rprivate");
             *mount = OciMount {
                 kind: "bind".into(),
-                source: SHARED_MEMORY.into(),
+                source: source.clone(),
                 destination: shared.to_owned(),
                 options,
             };
@@ -247,7 +253,7 @@ pub(super) fn all(config: &ContainerConfig, dir: &Path, wanted: &MountPlan) -> V
         // As docker's, they are as read-only as the rest.
         options: words(if spec.read_only { "bind,rprivate,ro" } else { "bind,rprivate" }),
     };
-    all.extend(["resolv.conf", "hostname", "hosts"].map(file));
+    all.extend(hostfiles::NAMES.map(file));
     all.extend(files(config, dir));
     all.retain(|mount| !wanted.mounts.iter().any(|own| own.destination == mount.destination));
     let mut own = wanted.mounts.clone();
@@ -293,7 +299,8 @@ fn files(config: &ContainerConfig, dir: &Path) -> Vec<OciMount> {
 }
 
 fn filesystem((target, kind, options): &(&str, &str, &str)) -> OciMount {
-    let (kind, source) = ((*kind).to_owned(), (*kind).to_owned());
+    let source = if *target == SHARED_MEMORY { "shm" } else { kind };
+    let (kind, source) = ((*kind).to_owned(), source.to_owned());
     OciMount { destination: target.into(), kind, source, options: words(options) }
 }
 

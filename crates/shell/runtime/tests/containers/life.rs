@@ -78,7 +78,7 @@ async fn missing_programs_have_dockers_codes() {
         ("a", "nope", 127, "exec: \"nope\": executable file not found in $PATH"),
         ("b", "/bin/plain", 126, "exec: \"/bin/plain\": permission denied"),
         ("c", "/no/pe", 127, "exec: \"/no/pe\": stat /no/pe: no such file or directory"),
-        ("d", "/etc", 126, "exec: \"/etc\": is a directory"),
+        ("d", "/etc", 126, "exec: \"/etc\": is a directory: permission denied"),
     ] {
         let config = with(shell(id, ""), |c| {
             c.spec.command = vec![program.into()];

@@ -2,14 +2,14 @@
 //!
 //! Owns: the group in every hierarchy, its limits, and the way of a process into it.
 //! Does not know: when a group is needed no more.
-//! Invariant: limits and device rules are written while the group is empty.
+//! Invariant: limits and device rules are first written while the group is empty.
 
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use super::{Cgroups, parse_unified};
+use super::{Cgroups, block_io, parse_unified};
 use crate::device::Rules;
 use crate::oci::{Cpu, Memory, Resources};
 
@@ -19,24 +19,32 @@ impl Cgroups {
         let rules = Rules::new(&resources.devices)?;
         if self.unified {
             let dir = self.make_unified(path)?;
-            write_all(&dir, &unified_limits(resources))?;
+            limit_unified(&dir, resources)?;
             return rules.attach(&dir);
         }
         for hierarchy in self.hierarchies()? {
             let dir = make_below(&hierarchy, path, inherit_cpuset)?;
-            let name = hierarchy.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            let limits = split_limits(resources);
-            let own = |(controller, ..): &&(&str, &str, String)| {
-                name.split(',').any(|n| n == *controller)
-            };
-            let own: Vec<_> =
-                limits.iter().filter(own).map(|(_, f, text)| (*f, text.clone())).collect();
-            write_all(&dir, &own)?;
-            if name == "devices" {
+            limit_split(&hierarchy, &dir, resources)?;
+            if hierarchy.ends_with("devices") {
                 rules.write(&dir)?;
             }
         }
         Ok(())
+    }
+
+    /// Changes the limits of a group that is in use. Its device rules stay.
+    pub fn update(&self, path: &Path, resources: &Resources) -> io::Result<()> {
+        let below = path.strip_prefix("/").unwrap_or(path);
+        if self.unified {
+            return limit_unified(&self.root.join(below), resources);
+        }
+        if let Some(swap) = resources.memory.as_ref().and_then(|memory| memory.swap) {
+            // A sum that grows must come before the limit; one that shrinks may be refused here.
+            let file = self.root.join("memory").join(below).join("memory.memsw.limit_in_bytes");
+            let _ = fs::write(file, swap.to_string());
+        }
+        let hierarchies = self.hierarchies()?;
+        hierarchies.iter().try_for_each(|one| limit_split(one, &one.join(below), resources))
     }
 
     /// Where a process can be started in the group at once: its directory of the v2 hierarchy.
@@ -101,6 +109,24 @@ impl Cgroups {
             Ok(())
         })
     }
+}
+
+fn limit_unified(dir: &Path, resources: &Resources) -> io::Result<()> {
+    write_all(dir, &unified_limits(resources))?;
+    let Some(limits) = &resources.block_io else { return Ok(()) };
+    write_all(dir, &block_io::unified(limits, |file| dir.join(file).exists()))
+}
+
+/// Writes the limits that belong to the controllers of one hierarchy of v1.
+fn limit_split(hierarchy: &Path, dir: &Path, resources: &Resources) -> io::Result<()> {
+    let name = hierarchy.file_name().unwrap_or_default().to_string_lossy();
+    let has = |controller: &str| name.split(',').any(|own| own == controller);
+    let own = split_limits(resources).into_iter().filter(|(controller, ..)| has(controller));
+    let mut own: Vec<_> = own.map(|(_, file, text)| (file, text)).collect();
+    if let Some(limits) = resources.block_io.as_ref().filter(|_| has("blkio")) {
+        own.extend(block_io::split(limits, |file| dir.join(file).exists()));
+    }
+    write_all(dir, &own)
 }
 
 /// Makes the directories down to `path`, and prepares each in its parent.
@@ -170,6 +196,7 @@ fn split_limits(resources: &Resources) -> Vec<(&'static str, &'static str, Strin
     add("memory", "memory.memsw.limit_in_bytes", text(memory.swap));
     add("memory", "memory.soft_limit_in_bytes", text(memory.reservation));
     add("memory", "memory.swappiness", memory.swappiness.map(|value| value.to_string()));
+    add("memory", "memory.oom_control", text(memory.disable_oom_killer.map(i64::from)));
     add("pids", "pids.max", resources.pids.as_ref().map(|pids| or_max(pids.limit)));
     all
 }
@@ -240,6 +267,7 @@ mod tests {
     fn limits_have_their_files_on_both_versions() {
         let resources = Resources {
             memory: Some(Memory {
+                disable_oom_killer: None,
                 limit: Some(64),
                 swap: Some(96),
                 reservation: Some(32),

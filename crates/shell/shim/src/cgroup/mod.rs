@@ -4,6 +4,8 @@
 //! Does not know: limits; see `make`.
 //! Invariant: only the given path and what lies below it is ever touched.
 
+mod block_io;
+mod freezer;
 mod make;
 
 use std::fs;
@@ -134,6 +136,8 @@ impl Cgroups {
                 // It may be gone already.
                 let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
             }
+            // On v1 a frozen process does not die.
+            let _ = self.thaw(path);
             std::thread::sleep(RETRY);
         }
     }

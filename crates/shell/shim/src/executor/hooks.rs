@@ -90,6 +90,9 @@ fn state(moment: Moment, config: &Config, pid: i32) -> Vec<u8> {
         "status": moment.status(),
         "bundle": bundle,
     });
+    if !config.annotations.is_empty() {
+        state["annotations"] = serde_json::json!(config.annotations);
+    }
     if pid > 0 {
         state["pid"] = pid.into();
     }

@@ -34,6 +34,7 @@ use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 
 pub(crate) use self::hooks::{Moment, run as run_hooks};
+pub(crate) use self::mounts::make as make_mount;
 pub use self::options::propagation;
 pub(crate) use self::root::path_of;
 pub(crate) use self::terminal::resize;
@@ -238,7 +239,8 @@ fn make_process(namespaces: CloneFlags, birthplace: Option<&OwnedFd>) -> io::Res
 }
 
 /// The system's words without Rust's `(os error N)`, as docker prints them.
-fn os_text(error: &io::Error) -> String {
+#[must_use]
+pub fn os_text(error: &io::Error) -> String {
     let text = error.to_string();
     let words = text.split(" (os error").next().unwrap_or_default();
     let mut characters = words.chars();

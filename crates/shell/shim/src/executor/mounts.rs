@@ -21,7 +21,7 @@ use crate::sys;
 
 const NONE: Option<&str> = None;
 
-pub(super) fn make(root: &Root, wanted: &Mount, config: &Config) -> io::Result<()> {
+pub(crate) fn make(root: &Root, wanted: &Mount, config: &Config) -> io::Result<()> {
     let options = Options::parse(&wanted.options);
     check_proc(wanted)?;
     match wanted.kind.as_str() {

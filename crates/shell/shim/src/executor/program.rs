@@ -69,7 +69,9 @@ fn find_program(name: &str, path: &str) -> Result<String, Failure> {
             ProgramError::Stat(error) => {
                 Failure::new(127, format!("exec: {name:?}: stat {name}: {}", os_text(&error)))
             }
-            ProgramError::Directory => Failure::new(126, format!("exec: {name:?}: is a directory")),
+            ProgramError::Directory => {
+                Failure::new(126, format!("exec: {name:?}: is a directory: permission denied"))
+            }
             ProgramError::Permission => {
                 Failure::new(126, format!("exec: {name:?}: permission denied"))
             }
@@ -129,7 +131,7 @@ mod tests {
             ("nope", 127, "exec: \"nope\": executable file not found in $PATH".to_owned()),
             ("plain", 127, "exec: \"plain\": executable file not found in $PATH".to_owned()),
             ("/no/pe", 127, "exec: \"/no/pe\": stat /no/pe: no such file or directory".to_owned()),
-            (dir_text, 126, format!("exec: {dir_text:?}: is a directory")),
+            (dir_text, 126, format!("exec: {dir_text:?}: is a directory: permission denied")),
             (plain_text, 126, format!("exec: {plain_text:?}: permission denied")),
         ] {
             assert_eq!(find_program(name, &path), Err(Failure::new(code, message)));

@@ -106,6 +106,13 @@ impl Checks {
     /// Begins what is due, and ends what takes too long. A check that cannot begin has failed.
     pub(super) fn turn(&mut self, cgroups: &Cgroups) -> Option<HealthReport> {
         let now = Instant::now();
+        if now >= self.deadline() && cgroups.is_frozen(&self.job.config.linux.cgroups_path) {
+            // A check would stand still with the paused container, and this process wait for it.
+            self.next = now + Duration::from_millis(self.plan.interval_ms);
+            let deadline = now + Duration::from_millis(self.plan.timeout_ms);
+            self.running.iter_mut().for_each(|check| check.deadline = deadline);
+            return None;
+        }
         if let Some(check) = &mut self.running {
             check.read();
             if now < check.deadline {

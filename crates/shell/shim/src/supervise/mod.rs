@@ -33,13 +33,13 @@ use crate::cgroup::Cgroups;
 use crate::container::{self, Running, StartFailure, set_nonblocking};
 use crate::data_files::IncomingDataFiles;
 use crate::executor::{self, Moment};
-use crate::files::{self, ExitRecord, FORMAT, StateRecord};
+use crate::files::{self, ExitRecord, FORMAT, StartRecord, StateRecord};
 use crate::launch::Launch;
 use crate::logfile::LogWriter;
 use crate::process::ProcessIdentity;
 use crate::proto::{FEATURES, HealthReport, Report, Request};
 use crate::sys::prctl;
-use crate::{InheritedFiles, SHIMS_GROUP, volumes};
+use crate::{InheritedFiles, READERS_VARIABLE, SHIMS_GROUP, volumes};
 
 /// Runs the container in `dir` to its end; the result is the shim's own exit code.
 pub(crate) fn run(dir: PathBuf, inherited: InheritedFiles) -> i32 {
@@ -66,7 +66,9 @@ struct Shim {
     checked: VecDeque<Report>,
     given: Option<IncomingDataFiles>,
     lease: Option<Lease>,
-    begun: Instant,
+    /// Readers that are still to attach before the output is read, and until when they may.
+    awaited: u32,
+    awaited_until: Instant,
     _inherited_lock: OwnedFd,
 }
 
@@ -105,10 +107,16 @@ impl Shim {
         let launch: Launch = files::read_record(&dir.join(files::LAUNCH))?
             .ok_or_else(|| io::Error::other("the launch record is missing"))?;
         let cgroups = Cgroups::detect()?;
-        let shared = volumes::take_shared(&launch.more.shared)?;
+        let shm = dir.join(files::SHM);
+        let mut shared = volumes::take_shared(&launch.more.shared)?;
+        if let Some(donor) = &launch.more.shm_of {
+            shared.push((volumes::take_shm(donor)?, &shm));
+        }
         crate::rootfs::leave_mount_namespace()?;
         volumes::place_shared(shared)?;
         let listener = listen(&launch.run_dir)?;
+        let readers = std::env::var(READERS_VARIABLE).ok().and_then(|count| count.parse().ok());
+        let awaited = readers.unwrap_or(0).max(u32::from(launch.more.hold));
         let mut shim = Self {
             dir,
             launch,
@@ -120,7 +128,8 @@ impl Shim {
             checked: VecDeque::new(),
             given: None,
             lease: None,
-            begun: Instant::now(),
+            awaited,
+            awaited_until: Instant::now(),
             _inherited_lock: inherited._lock,
         };
         shim.add_client(UnixStream::from(inherited.control));
@@ -187,6 +196,7 @@ impl Shim {
             oom: false,
             at_ms: now_ns() / 1_000_000,
             failure: Some(failure.message.clone()),
+            run: self.launch.more.run,
         });
         self.broadcast(Report::Failed {
             kind: failure.kind,
@@ -203,6 +213,7 @@ impl Shim {
         self.broadcast(started.report());
         self.record_start(&started);
         self.leave_daemons_group();
+        self.awaited_until = Instant::now() + READER_LIMIT;
         let mut checks = self.launch.more.health.take().map(|plan| Checks::new(plan, &running));
         let (pid, config) = (running.pid, running.config);
         let mut streams = Streams::new(running.ends, log);
@@ -215,16 +226,26 @@ impl Shim {
         };
         // Descendants may hold the pipes open for ever; what they print later is not waited for.
         let deadline = Instant::now() + DRAIN_LIMIT;
-        while !streams.is_closed() && (Instant::now() < deadline || self.is_held_up()) {
+        // A reader that is slow gets the rest later: it must not keep a container from ending.
+        let joins = self.launch.more.join.is_some();
+        while !streams.is_closed()
+            && (Instant::now() < deadline || self.awaits_reader() || joins && self.is_held_up())
+        {
             self.turn(&mut streams, None, PollTimeout::from(DRAIN_POLL_MS));
         }
         let clients = &mut self.clients;
         streams.drain(|stderr, bytes| clients.iter_mut().for_each(|c| c.pass_on(stderr, bytes)));
         streams.finish();
-        let joins = self.launch.more.join.is_some();
         let oom = !joins && self.cgroups.oom_kills(&self.launch.cgroup) > 0;
         let at_ms = now_ns() / 1_000_000;
-        self.record_exit(&ExitRecord { format: FORMAT, code: status, oom, at_ms, failure: None });
+        self.record_exit(&ExitRecord {
+            format: FORMAT,
+            code: status,
+            oom,
+            at_ms,
+            failure: None,
+            run: self.launch.more.run,
+        });
         self.broadcast(Report::Exited { code: status, oom, at_ms });
         let code = self.end();
         if !joins && let Err(failure) = executor::run_hooks(Moment::PostStop, &config, 0) {
@@ -235,20 +256,31 @@ impl Shim {
 
     /// Somebody reads all that the program writes, and does not keep up just now, or is to come.
     fn is_held_up(&self) -> bool {
-        let awaited = self.launch.more.hold && self.begun.elapsed() < READER_LIMIT;
-        awaited || self.clients.iter().any(Client::holds_up)
+        self.awaits_reader() || self.clients.iter().any(Client::holds_up)
+    }
+
+    fn awaits_reader(&self) -> bool {
+        self.awaited > 0 && Instant::now() < self.awaited_until
     }
 
     /// After the start, because the kernel takes some milliseconds for it.
     fn leave_daemons_group(&self) {
-        if let Some(parent) = self.launch.cgroup.parent()
-            && let Err(error) = self.cgroups.join_unified(&parent.join(SHIMS_GROUP))
+        let beside = || self.launch.cgroup.parent().map(|parent| parent.join(SHIMS_GROUP));
+        if let Some(group) = self.launch.more.shims_group.clone().or_else(beside)
+            && let Err(error) = self.cgroups.join_unified(&group)
         {
             eprintln!("shoal shim: leave the daemon's group: {error}");
         }
     }
 
     fn record_start(&self, started: &InitProcess) {
+        let record = StartRecord { run: self.launch.more.run, at_ms: started.at_ms };
+        if record.run > 0
+            && let Err(error) =
+                files::write_volatile_record(&self.dir.join(files::STARTED), &record)
+        {
+            eprintln!("shoal shim: start record: {error}");
+        }
         let shim = ProcessIdentity::observe(std::process::id());
         let written = started.identity.clone().map_err(io::Error::other).and_then(|container| {
             let record = StateRecord {
@@ -257,7 +289,7 @@ impl Shim {
                 shim: shim?,
                 started_at_ms: started.at_ms,
             };
-            files::write_record(&self.launch.run_dir.join(files::STATE), &record)
+            files::write_volatile_record(&self.launch.run_dir.join(files::STATE), &record)
         });
         if let Err(error) = written {
             // A program that has ended at once cannot be observed; its exit record will say more.
@@ -267,7 +299,12 @@ impl Shim {
 
     /// On a full disk the run directory, usually memory, takes the record.
     fn record_exit(&self, record: &ExitRecord) {
-        if let Err(error) = files::write_record(&self.dir.join(files::EXIT), record) {
+        let write = if self.launch.more.volatile {
+            files::write_volatile_record
+        } else {
+            files::write_record
+        };
+        if let Err(error) = write(&self.dir.join(files::EXIT), record) {
             eprintln!("shoal shim: exit record: {error}");
             let fallback = self.launch.run_dir.join(files::EXIT);
             if let Err(error) = files::write_record(&fallback, record) {
@@ -292,7 +329,9 @@ impl Shim {
         let output = checks.as_ref().and_then(|checks| checks.output());
         fds.extend(output.map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
         let check = checks.as_ref().map(|checks| checks.deadline());
-        let due = check.into_iter().chain(self.lease.as_ref().map(Lease::deadline)).min();
+        let reader = self.awaits_reader().then_some(self.awaited_until);
+        let due =
+            [check, reader, self.lease.as_ref().map(Lease::deadline)].into_iter().flatten().min();
         let timeout = due.map_or(timeout, |due| {
             let left = due.saturating_duration_since(Instant::now());
             // Whole milliseconds, rounded up: not a turn too early.
@@ -319,6 +358,8 @@ impl Shim {
         if let Some(signal) = self.lease.as_mut().and_then(Lease::due) {
             eprintln!("shoal shim: no manager has been heard for too long: signal {signal}");
             self.signal(signal);
+            // A paused container must end, too.
+            let _ = self.cgroups.thaw(&self.launch.cgroup);
         }
     }
 
@@ -383,6 +424,10 @@ impl Shim {
             }
             client.flush() && more
         });
+        if clients.is_empty() {
+            // The daemon that wanted to attach them is gone.
+            self.awaited = 0;
+        }
         self.clients = clients;
     }
 
@@ -390,7 +435,7 @@ impl Shim {
         match (request, streams) {
             (Request::Attach(attach), Some(streams)) => {
                 client.attach(attach);
-                self.launch.more.hold = false;
+                self.awaited = self.awaited.saturating_sub(1);
                 if attach.recent {
                     for (stderr, bytes) in streams.recent() {
                         client.pass_on(stderr, bytes);
@@ -461,6 +506,7 @@ impl Shim {
             }
             std::thread::sleep(Duration::from_millis(2));
         }
+        self.clients.clear();
         let _ = std::fs::remove_file(self.launch.run_dir.join(files::SOCKET));
         if self.launch.more.join.is_some() {
             return 0;
@@ -508,8 +554,8 @@ const OOM_SCORE: &str = "-999";
 const DRAIN_LIMIT: Duration = Duration::from_millis(100);
 const DRAIN_POLL_MS: u8 = 20;
 
-/// Connected daemons: one, two while one takes over, and a few for a human with a tool.
-const CLIENTS_MAX: usize = 16;
+/// Connected daemons: one, two while one takes over, and the attached clients.
+const CLIENTS_MAX: usize = 128;
 
 /// Docker's.
 const CHECKS_KEPT: usize = 5;
@@ -518,7 +564,7 @@ const CHECKS_KEPT: usize = 5;
 const FILES_LIMIT: Duration = Duration::from_secs(30);
 
 /// For a reader that is to come before the program writes.
-const READER_LIMIT: Duration = Duration::from_secs(5);
+const READER_LIMIT: Duration = Duration::from_secs(30);
 
 /// For readers of a program's output that want all of it.
 const READERS_LIMIT: Duration = Duration::from_secs(10);

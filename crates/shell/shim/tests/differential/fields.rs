@@ -400,6 +400,7 @@ pub(crate) const FIELDS: &[Field] = &[
         values: &[
             |c| {
                 let memory = Memory {
+                    disable_oom_killer: None,
                     limit: Some(64 << 20),
                     reservation: Some(32 << 20),
                     ..Memory::default()

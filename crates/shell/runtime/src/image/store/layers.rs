@@ -17,9 +17,10 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::{FILES_DIR, ImageStore, make_dir_mode, remove_any};
 use crate::fail::{io_failed, refused};
-use crate::image::digest::digest_of;
+use crate::image::digest::{Measure, digest_of};
 use crate::image::room::free_bytes;
 use crate::image::settle::settle;
+use crate::image::tree::write_layer;
 use crate::image::unpack::{Needs, unpack_layer};
 
 /// One layer of one image.
@@ -135,6 +136,20 @@ impl ImageStore {
         archive: &mut dyn io::Read,
         check: impl FnOnce() -> Result<(), RuntimeError>,
     ) -> Result<Loose, RuntimeError> {
+        let (loose, diff_id) = self.unpack_any(archive)?;
+        check()?;
+        if diff_id != place.diff_id {
+            let words = format!("its content is {diff_id}, the image says {}", place.diff_id);
+            return Err(refused("unpack a layer", words));
+        }
+        Ok(loose)
+    }
+
+    /// Unpacks a layer, and answers the digest of its uncompressed archive too.
+    pub(crate) fn unpack_any(
+        &self,
+        archive: &mut dyn io::Read,
+    ) -> Result<(Loose, String), RuntimeError> {
         let mut loose = Loose {
             ingest: self.ingest_path()?,
             trash: self.trash_dir(),
@@ -146,14 +161,21 @@ impl ImageStore {
         make_dir_mode(&files, 0o755).map_err(io_failed("unpack a layer", &files))?;
         let unpacked =
             unpack_layer(archive, &files).map_err(io_failed("unpack a layer", &self.data_dir))?;
-        check()?;
-        if unpacked.diff_id != place.diff_id {
-            let words =
-                format!("its content is {}, the image says {}", unpacked.diff_id, place.diff_id);
-            return Err(refused("unpack a layer", words));
-        }
         (loose.needs, loose.bytes) = (unpacked.needs, unpacked.bytes);
-        Ok(loose)
+        Ok((loose, unpacked.diff_id))
+    }
+
+    /// The digest of a layer's archive as it would be saved.
+    pub(crate) fn digest_of_layer(&self, name: &str) -> Result<String, RuntimeError> {
+        let (files, mut measure) = (self.files_dir(name), Measure::default());
+        write_layer(&files, &mut measure).map_err(io_failed("read a layer", &files))?;
+        Ok(measure.finish().0)
+    }
+
+    /// Bytes of these layers together.
+    pub(crate) fn size_of(&self, layers: &[String]) -> u64 {
+        let known = self.known();
+        layers.iter().filter_map(|name| known.layers.get(name)).sum()
     }
 
     /// Gives a layer its name if it needs nothing; else it comes back and has to wait for those

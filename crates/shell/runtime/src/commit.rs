@@ -1,0 +1,221 @@
+//! New images: of a container's layer, or of an archive of files.
+//!
+//! Owns: their configuration and history.
+//! Does not know: whether the container was paused for it.
+//! Invariant: the new layer takes the same way into the store as one that was pulled.
+
+use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
+
+use base::time::rfc3339_ns;
+use bytes::Bytes;
+use ports::runtime::{BoxStream, ImageRecord, RuntimeError};
+use serde_json::{Map, Value, json};
+use shim::view::{Scope, View};
+use tokio::sync::mpsc;
+
+use crate::copy::{PIECES_MAX, feed};
+use crate::fail::{blocking, failed, invalid, refused};
+use crate::image::chunks::ChunkReader;
+use crate::image::digest::digest_of;
+use crate::image::manifest::architecture;
+use crate::image::reference::parse_name;
+use crate::image::store::ImageStore;
+use crate::image::store::layers::{Loose, places};
+use crate::image::tree::write_own_layer;
+use crate::image::{DOCUMENT_BYTES_MAX, ImageConfig, StoredImage, instructions};
+use crate::sweep::{keep_layers, sweep_later};
+use crate::{ContainerRuntime, now_ms};
+
+/// Description of an image that is to be made.
+#[derive(Clone, Debug, Default)]
+pub struct NewImage {
+    /// Its name; without a tag that is `latest`.
+    pub reference: Option<String>,
+    /// The `config` object of its configuration.
+    pub config: Value,
+    /// Instructions of a Dockerfile that are applied to `config`.
+    pub changes: Vec<String>,
+    pub author: String,
+    pub comment: String,
+    /// `os[/architecture[/variant]]`. Empty: that of the container's image, or of this machine.
+    pub platform: String,
+}
+
+impl ContainerRuntime {
+    /// Makes an image of the container's image and its own layer. Volumes are no part of it.
+    pub async fn commit(&self, id: &str, new: NewImage) -> Result<ImageRecord, RuntimeError> {
+        let mut draft = Draft::new(new)?;
+        let (container, layer) = self.inner.lock_layer(id).await?;
+        let kept = keep_layers(&self.inner).await;
+        let view = self.view(&container, Scope::Layer).await?;
+        let inner = Arc::clone(&self.inner);
+        let made = blocking(STEP, move || {
+            let (_held, store, record) = ((layer, kept), &inner.store, &container.record);
+            let layers = inner.image_layers(record)?;
+            let base = match store.find(&record.image_id)? {
+                Some(image) => {
+                    serde_json::from_str(&image.config_json).map_err(|e| failed(STEP, &e))?
+                }
+                // Removed by force: the layers are all that is left of it.
+                None => {
+                    let ids = layers.iter().map(|name| store.digest_of_layer(name));
+                    json!({ "rootfs": { "diff_ids": ids.collect::<Result<Vec<_>, _>>()? } })
+                }
+            };
+            draft.step.insert("created_by".into(), record.shown.command.join(" ").into());
+            draft.record(store, &base, layers, copy_layer(store, view)?)
+        })
+        .await;
+        sweep_later(&self.inner);
+        made
+    }
+
+    /// Makes an image of one layer from an archive of files, compressed or not.
+    pub async fn import_image(
+        &self,
+        archive: BoxStream<io::Result<Bytes>>,
+        new: NewImage,
+    ) -> Result<ImageRecord, RuntimeError> {
+        let draft = Draft::new(new)?;
+        let (kept, store) = (keep_layers(&self.inner).await, Arc::clone(&self.inner.store));
+        let (sender, receiver) = mpsc::channel(PIECES_MAX);
+        let unpacked = blocking(STEP, move || store.unpack_any(&mut ChunkReader::new(receiver)));
+        // Recorded only after this: the reader takes a caller that has gone for the archive's end.
+        let ((), unpacked) = tokio::join!(feed(archive, sender), unpacked);
+        let store = Arc::clone(&self.inner.store);
+        let made = blocking(STEP, move || {
+            let _kept = kept;
+            draft.record(&store, &Value::Null, Vec::new(), unpacked?)
+        })
+        .await;
+        sweep_later(&self.inner);
+        made
+    }
+}
+
+/// Unpacks the archive of a container's layer while it is written.
+fn copy_layer(store: &ImageStore, view: View) -> Result<(Loose, String), RuntimeError> {
+    let (mut reader, writer) = io::pipe().map_err(|error| failed(STEP, &error))?;
+    std::thread::scope(|scope| {
+        let writing = scope.spawn(|| {
+            let mut out = BufWriter::with_capacity(BUFFER_BYTES, writer);
+            write_own_layer(view.root, &mut out).and_then(|()| out.flush())
+        });
+        let unpacked = store.unpack_any(&mut reader);
+        drop(reader);
+        match writing.join() {
+            Ok(Err(error)) if unpacked.is_ok() || error.kind() != io::ErrorKind::BrokenPipe => {
+                Err(failed(STEP, &error))
+            }
+            Ok(_) => unpacked,
+            Err(_) => Err(refused(STEP, "reading the container's layer broke off")),
+        }
+    })
+}
+
+/// A new image's description, checked before any file is read.
+struct Draft {
+    references: Vec<String>,
+    /// Fields of its configuration, which replace those of the image below.
+    fields: Map<String, Value>,
+    /// Its entry in the history.
+    step: Map<String, Value>,
+}
+
+impl Draft {
+    fn new(new: NewImage) -> Result<Self, RuntimeError> {
+        let tagged = |name: &String| {
+            let digest = || invalid("tag", format!("`{name}` has a digest: write a tag"));
+            parse_name(name)?.tagged().ok_or_else(digest)
+        };
+        let references = new.reference.iter().map(tagged).collect::<Result<_, _>>()?;
+        let mut config = new.config.as_object().cloned().unwrap_or_default();
+        instructions::apply(&mut config, &new.changes)
+            .map_err(|problem| invalid("changes", problem))?;
+        let empty = [Value::Null, json!(""), json!(false), json!([]), json!({})];
+        config.retain(|key, value| CONFIG_FIELDS.contains(&key.as_str()) && !empty.contains(value));
+        let created = rfc3339_ns(now_ms().saturating_mul(1_000_000));
+        let texts = [("created", created), ("author", new.author), ("comment", new.comment)];
+        let texts = texts.into_iter().filter(|(_, text)| !text.is_empty());
+        let step: Map<String, Value> = texts.map(|(key, text)| (key.into(), text.into())).collect();
+        let mut fields = step.clone();
+        fields.insert("config".into(), config.into());
+        let parts: Vec<&str> = new.platform.split_terminator('/').collect();
+        if parts.len() > PLATFORM.len()
+            || parts.contains(&"")
+            || parts.first().is_some_and(|os| *os != "linux")
+        {
+            return Err(invalid("platform", format!("{:?} is not like linux/amd64", new.platform)));
+        }
+        fields.extend(PLATFORM.into_iter().zip(parts).map(|(key, part)| (key.into(), part.into())));
+        Ok(Self { references, fields, step })
+    }
+
+    /// Records the image: `loose` on top of `layers`, whose configuration is `base`.
+    fn record(
+        self,
+        store: &ImageStore,
+        base: &Value,
+        mut layers: Vec<String>,
+        (loose, diff_id): (Loose, String),
+    ) -> Result<ImageRecord, RuntimeError> {
+        let mut diff_ids = base["rootfs"]["diff_ids"].as_array().cloned().unwrap_or_default();
+        // A history has an entry for each layer.
+        let mut history =
+            base["history"].as_array().cloned().unwrap_or_else(|| vec![json!({}); layers.len()]);
+        diff_ids.push(diff_id.into());
+        history.push(self.step.into());
+        let mut document = json!({
+            "os": "linux", "architecture": architecture(), "history": history,
+            "rootfs": { "type": "layers", "diff_ids": diff_ids },
+        });
+        let inherited =
+            PLATFORM.iter().filter_map(|key| Some(((*key).to_owned(), base.get(key)?.clone())));
+        inherited.chain(self.fields).for_each(|(key, value)| document[key] = value);
+        let config_json = document.to_string();
+        if config_json.len() as u64 > DOCUMENT_BYTES_MAX {
+            return Err(invalid("changes", format!("more than {DOCUMENT_BYTES_MAX} bytes")));
+        }
+        let config = ImageConfig::parse(config_json.as_bytes())?;
+        let place = places(&config.rootfs.diff_ids).pop().expect("a layer has just been added");
+        let layer = match store.keep_alone(&place, loose)? {
+            Ok(kept) => kept,
+            Err(loose) => store.keep_on(&place, loose, &layers)?,
+        };
+        layers.push(layer.name);
+        let image = store.add_image(StoredImage {
+            id: digest_of(config_json.as_bytes()),
+            references: self.references,
+            digests: Vec::new(),
+            created_ms: config.created_ms(),
+            architecture: config.architecture,
+            os: config.os,
+            size_bytes: store.size_of(&layers),
+            config_json,
+            layers,
+        })?;
+        Ok(image.record())
+    }
+}
+
+const STEP: &str = "make the image";
+const PLATFORM: [&str; 3] = ["os", "architecture", "variant"];
+/// Settings that an image can have; the others of a container, such as its host name, are its own.
+const CONFIG_FIELDS: [&str; 13] = [
+    "User",
+    "ExposedPorts",
+    "Env",
+    "Entrypoint",
+    "Cmd",
+    "Volumes",
+    "WorkingDir",
+    "Labels",
+    "StopSignal",
+    "ArgsEscaped",
+    "Healthcheck",
+    "OnBuild",
+    "Shell",
+];
+/// As much as a pipe holds.
+const BUFFER_BYTES: usize = 64 * 1024;

@@ -1,0 +1,94 @@
+//! Changes of a container, and the order in which they become known.
+//!
+//! Owns: which change is which event.
+//! Does not know: who listens.
+//! Invariant: first the facts show a change, then its event is told, then those who wait wake.
+
+use std::sync::PoisonError;
+
+use shim::proto::HealthReport;
+
+use super::{Container, Phase};
+use crate::events::{ContainerEvent, RuntimeEvent};
+
+impl Container {
+    pub(crate) fn tell(&self, event: ContainerEvent) {
+        if let Some(inner) = self.runtime.upgrade() {
+            inner.events.tell(|| RuntimeEvent::Container(Box::new(inner.facts(self)), event));
+        }
+    }
+
+    /// The container, or this run of it, is no more: whoever still waits for it stops.
+    pub(crate) fn end_waiting(&self) {
+        self.announce(Phase::Lost);
+    }
+
+    /// `true` if there will be no more output.
+    pub(crate) fn is_over(&self) -> bool {
+        self.announced.borrow().has_ended()
+    }
+
+    pub(super) fn advance(&self, next: Phase) {
+        if let Phase::Running { started_at, .. } = next {
+            self.started_at.get_or_init(|| started_at);
+        }
+        let before = {
+            let mut phase = self.phase.lock().unwrap_or_else(PoisonError::into_inner);
+            if phase.has_ended() || *phase == next {
+                return;
+            }
+            std::mem::replace(&mut *phase, next.clone())
+        };
+        match (&self.joins, &next) {
+            (Some(container), Phase::Exited(exit) | Phase::Failed { exit, .. }) => {
+                let exec = self.record.id.clone();
+                container.tell(ContainerEvent::ExecExited { exec, code: exit.code });
+            }
+            (None, Phase::Running { .. }) => self.tell(ContainerEvent::Started),
+            (None, Phase::Exited(exit)) => {
+                if exit.oom {
+                    self.tell(ContainerEvent::Oom);
+                }
+                self.tell(ContainerEvent::Exited(exit.code));
+            }
+            (None, Phase::Lost) if matches!(before, Phase::Running { .. }) => {
+                self.tell(ContainerEvent::Exited(LOST_CODE));
+            }
+            _ => {}
+        }
+        self.announce(next);
+    }
+
+    pub(super) fn add_check(&self, report: HealthReport) {
+        let health = || self.health().map(|counts| counts.health());
+        let (before, is_news) = (health(), report.ended_ms >= self.known_since_ms);
+        self.checks.send_if_modified(|checks| {
+            // A new connection is told the last ones again.
+            if checks.last().is_none_or(|last| last.began_ms < report.began_ms) {
+                checks.push(report);
+            }
+            if checks.len() > CHECKS_KEPT {
+                checks.remove(0);
+            }
+            false
+        });
+        if let Some(health) = health().filter(|health| is_news && Some(*health) != before) {
+            self.tell(ContainerEvent::Health(health));
+        }
+        self.checks.send_modify(|_| ());
+    }
+
+    fn announce(&self, next: Phase) {
+        self.announced.send_modify(|phase| {
+            if !phase.has_ended() {
+                *phase = next;
+            }
+        });
+    }
+}
+
+/// Docker's.
+const CHECKS_KEPT: usize = 5;
+
+/// Docker's exit code of a container whose end nobody saw.
+const LOST_CODE: i32 = 255;

@@ -1,0 +1,94 @@
+//! Changes of a container that exists: pause, limits, its name, its `hosts`.
+//!
+//! Owns: carrying them out, one at a time.
+//! Does not know: what the next run will ask for; its owner keeps that.
+//! Invariant: the effect is there when a call returns.
+
+use std::net::IpAddr;
+use std::sync::{Arc, PoisonError};
+
+use ports::runtime::RuntimeError;
+use shim::files;
+use shim::oci::{Config, NamespaceKind, Pids};
+
+use crate::container::Container;
+use crate::fail::{blocking, failed, io_failed};
+use crate::record::ContainerRecord;
+use crate::{ContainerRuntime, Inner, Limits, hostfiles};
+
+impl ContainerRuntime {
+    /// Freezes all processes of a running container.
+    pub async fn pause(&self, id: &str) -> Result<(), RuntimeError> {
+        let step = "pause the container";
+        self.in_turn(step, id, move |_, container| {
+            container.running(step)?;
+            container.freeze()
+        })
+        .await
+    }
+
+    /// Thaws them; a container that is not paused is left alone.
+    pub async fn unpause(&self, id: &str) -> Result<(), RuntimeError> {
+        self.in_turn("unpause the container", id, |_, container| container.thaw()).await
+    }
+
+    /// Gives a running container these limits. One that is not set stays, but that of processes.
+    pub async fn update_limits(&self, id: &str, limits: &Limits) -> Result<(), RuntimeError> {
+        let (step, limits) = ("update the container's limits", limits.clone());
+        self.in_turn(step, id, move |inner, container| {
+            container.running(step)?;
+            let mut resources = limits.resources(inner.features())?;
+            resources.pids.get_or_insert(Pids { limit: -1 });
+            let updated = inner.cgroups.update(&container.record.cgroup, &resources);
+            updated.map_err(|error| failed(step, &error))
+        })
+        .await
+    }
+
+    pub async fn rename(&self, id: &str, name: &str) -> Result<(), RuntimeError> {
+        let name = name.to_owned();
+        self.in_turn("rename the container", id, move |_, container| {
+            let record = ContainerRecord { name, ..container.record.clone() };
+            record.save(&container.dir)?;
+            *container.shared.name.lock().unwrap_or_else(PoisonError::into_inner) = record.name;
+            Ok(())
+        })
+        .await
+    }
+
+    /// Rewrites `/etc/hosts` with these lines after those of the loopback.
+    pub async fn set_hosts(
+        &self,
+        id: &str,
+        lines: &[(IpAddr, String)],
+    ) -> Result<(), RuntimeError> {
+        let (step, lines) = ("write the container's hosts", lines.to_vec());
+        self.in_turn(step, id, move |_, container| {
+            let (dir, failed) = (&container.dir, io_failed(step, &container.dir));
+            let spec = files::read_record::<Config>(&dir.join(files::SPEC));
+            let spec = spec.map_err(&failed)?.unwrap_or_default();
+            let network = spec.linux.namespace(NamespaceKind::Network);
+            let netns = network.and_then(|network| network.path.clone()).unwrap_or_default();
+            hostfiles::write_hosts(dir, &netns, &lines, &spec.hostname, &spec.domainname)
+                .map_err(failed)
+        })
+        .await
+    }
+
+    /// Runs blocking work on the container's latest run, which is neither started, prepared anew
+    /// nor removed meanwhile.
+    pub(crate) async fn in_turn(
+        &self,
+        step: &'static str,
+        id: &str,
+        work: impl FnOnce(&Arc<Inner>, &Container) -> Result<(), RuntimeError> + Send + 'static,
+    ) -> Result<(), RuntimeError> {
+        let (container, turn) = self.inner.take_turn(id).await?;
+        let inner = Arc::clone(&self.inner);
+        blocking(step, move || {
+            let _turn = turn;
+            work(&inner, &container)
+        })
+        .await
+    }
+}

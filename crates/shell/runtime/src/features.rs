@@ -1,0 +1,76 @@
+//! Limits and confinements that this machine offers.
+//!
+//! Owns: finding them out, once.
+//! Does not know: what a container asks for.
+//! Invariant: nothing stays of the group that is made to look at.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use shim::oci::Resources;
+
+use crate::spec::APPARMOR;
+use crate::{ContainerRuntime, Inner};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HostFeatures {
+    /// Pure cgroup v2.
+    pub unified: bool,
+    pub swap_limit: bool,
+    pub swappiness: bool,
+    pub oom_kill_disable: bool,
+    pub blkio_weight: bool,
+    pub blkio_weight_device: bool,
+    pub apparmor: bool,
+    /// Processors and memory nodes that are online, as lists such as `0-2,7`.
+    pub cpus: String,
+    pub mems: String,
+}
+
+impl ContainerRuntime {
+    #[must_use]
+    pub fn host_features(&self) -> HostFeatures {
+        self.inner.features().clone()
+    }
+}
+
+impl Inner {
+    pub(crate) fn features(&self) -> &HostFeatures {
+        self.features.get_or_init(|| {
+            if !self.cgroups.is_unified() {
+                return observe(self, &self.cgroups.dirs(Path::new("/")));
+            }
+            // The root group of v2 has no limits. No container's id has a dot.
+            let group = self.options.instance_group().join("features.probe");
+            if let Err(error) = self.cgroups.create(&group, &Resources::default()) {
+                tracing::warn!(%error, "the limits that this machine offers are not known");
+            }
+            let features = observe(self, &self.cgroups.dirs(&group));
+            self.cgroups.remove_unused(&group);
+            features
+        })
+    }
+}
+
+fn observe(inner: &Inner, group: &[PathBuf]) -> HostFeatures {
+    let has = |file: &str| group.iter().any(|dir| dir.join(file).exists());
+    // A kernel without NUMA lists no nodes, and has the one.
+    let online = |kind: &str| {
+        let list = fs::read_to_string(format!("/sys/devices/system/{kind}/online"));
+        list.map_or_else(|_| "0".to_owned(), |list| list.trim().to_owned())
+    };
+    let io_weight = has("io.weight") || has("io.bfq.weight");
+    HostFeatures {
+        unified: inner.cgroups.is_unified(),
+        swap_limit: has("memory.memsw.limit_in_bytes") || has("memory.swap.max"),
+        swappiness: has("memory.swappiness"),
+        oom_kill_disable: has("memory.oom_control"),
+        blkio_weight: io_weight || has("blkio.weight") || has("blkio.bfq.weight"),
+        blkio_weight_device: io_weight
+            || has("blkio.weight_device")
+            || has("blkio.bfq.weight_device"),
+        apparmor: Path::new(APPARMOR).exists(),
+        cpus: online("cpu"),
+        mems: online("node"),
+    }
+}

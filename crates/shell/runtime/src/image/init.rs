@@ -1,0 +1,84 @@
+//! The init layer, which lies between the image and the own layer of a standalone container.
+//!
+//! Owns: the mount points that every container needs, `/etc/mtab` and `/.dockerenv`.
+//! Does not know: what is mounted there.
+//! Invariant: a start changes nothing in the container's own layer for these, so that neither its
+//! differences nor an image made of it show them.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+
+use nix::sys::stat::SFlag;
+use shim::rootfs::resolve;
+
+use super::below::Below;
+use super::files::{Attributes, is_dir, kind, link_target, make_plain_dir};
+use super::store::ImageStore;
+use crate::hostfiles;
+
+/// The layers below a container's own, seen together.
+pub(crate) struct Lower(pub(super) Below);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PathKind {
+    Missing,
+    Directory,
+    Other,
+}
+
+impl Lower {
+    /// The layers of an image, and the one in `init` if it is there.
+    pub(crate) fn open(store: &ImageStore, layers: &[String], init: &Path) -> io::Result<Self> {
+        let mut dirs: Vec<PathBuf> = layers.iter().map(|name| store.files_dir(name)).collect();
+        dirs.extend(init.exists().then(|| init.to_owned()));
+        Below::open(&dirs).map(Self)
+    }
+
+    /// Makes the directory `init` for an image with these layers.
+    pub(crate) fn make_init(
+        store: &ImageStore,
+        layers: &[String],
+        init: &Path,
+    ) -> io::Result<Self> {
+        let Self(image) = Self::open(store, layers, init)?;
+        fs::create_dir(init)?;
+        let top: OwnedFd = File::open(init)?.into();
+        // Programs look for it to learn that they are in a container.
+        File::create(init.join(".dockerenv"))?;
+        for name in ["dev", "proc", "sys"] {
+            if image.find(Path::new(name))?.is_none() {
+                make_plain_dir(&top, OsStr::new(name))?;
+            }
+        }
+        let (name, etc) = (OsStr::new("etc"), image.find(Path::new("etc"))?);
+        // A directory would hide a link of the image, and all that is behind it.
+        if etc.as_ref().is_none_or(|(_, stat)| is_dir(stat)) {
+            make_plain_dir(&top, name)?;
+            for file in hostfiles::NAMES {
+                File::create(init.join(name).join(file))?;
+            }
+            symlink("/proc/mounts", init.join("etc/mtab"))?;
+            if let Some((fd, stat)) = etc {
+                Attributes::read(&fd, &stat)?.write(&top, name)?;
+            }
+        }
+        Self::open(store, layers, init)
+    }
+
+    /// Follows links as the container would.
+    pub(crate) fn kind(&self, path: &Path) -> io::Result<PathKind> {
+        let path = resolve(path, |path| {
+            let link = self.0.find(path)?.filter(|(_, stat)| kind(stat) == SFlag::S_IFLNK);
+            link.map(|(fd, _)| link_target(&fd)).transpose()
+        })?;
+        Ok(match self.0.find(&path)? {
+            Some((_, stat)) if !is_dir(&stat) => PathKind::Other,
+            None if path.file_name().is_some() => PathKind::Missing,
+            _ => PathKind::Directory,
+        })
+    }
+}

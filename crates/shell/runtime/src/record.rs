@@ -1,0 +1,173 @@
+//! The daemon's record of a container.
+//!
+//! Owns: its formats: 1 for a task's container, 2 for a standalone one.
+//! Does not know: phases and shims.
+//! Invariant: every field of format 1 stays, with its type. An older release refuses to start at a
+//! later format, but deletes a container whose record it cannot parse.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use ports::runtime::RuntimeError;
+use serde::{Deserialize, Serialize};
+use shim::files;
+use types::LogDriver;
+
+use crate::facts::DisplayFacts;
+use crate::fail::{failed, io_failed, refused};
+
+/// Record that the daemon must keep of a container.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ContainerRecord {
+    pub(crate) format: u32,
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) image_id: String,
+    /// Diff ids, held for as long as the container is there.
+    pub(crate) layers: Vec<String>,
+    pub(crate) stop_signal: i32,
+    pub(crate) cgroup: PathBuf,
+    /// Nothing of a container runs in another boot than that in which its run was prepared.
+    pub(crate) boot_id: String,
+    pub(crate) created_at_ms: u64,
+    #[serde(default, skip_serializing_if = "DisplayFacts::is_empty")]
+    pub(crate) shown: DisplayFacts,
+    /// Volumes that it has by name, and those that go with it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) volumes: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) own_volumes: Vec<String>,
+    /// Zero: nobody looks whether it works.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) health_retries: u32,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) tty: bool,
+    /// Where its output is sent, too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) log_driver: Option<LogDriver>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) owner: Owner,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Owner {
+    #[default]
+    Task,
+    User(Standalone),
+}
+
+/// Fields that only a standalone container has.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Standalone {
+    /// The run that was prepared last; zero before the first.
+    pub(crate) run: u64,
+    pub(crate) durable: bool,
+    pub(crate) stdin_once: bool,
+    /// Others may join its IPC namespace.
+    pub(crate) shares_ipc: bool,
+    /// The image's shell for health checks, kept because the image may be removed.
+    pub(crate) shell: Vec<String>,
+    /// Layers of its image and of mounted images, lowest first, by the name that it asks for.
+    pub(crate) images: BTreeMap<String, Vec<String>>,
+}
+
+impl ContainerRecord {
+    /// Reads the record in a container's directory. `None`: the directory is a leftover.
+    pub(crate) fn read(dir: &Path) -> Result<Option<Self>, RuntimeError> {
+        let (step, path) = ("read the containers", dir.join(RECORD));
+        let bytes = match fs::read(&path) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() != ErrorKind::NotFound && dir.join(SETTINGS).exists() => {
+                return Err(io_failed(step, &path)(error));
+            }
+            Err(_) => return Ok(None),
+        };
+        match serde_json::from_slice::<Self>(&bytes) {
+            Ok(record) if record.format <= STANDALONE_FORMAT => Ok(Some(record)),
+            Ok(record) => {
+                Err(refused(step, format!("{} has format {}", dir.display(), record.format)))
+            }
+            // Whole JSON is not what a power cut leaves, and the layer holds a user's data.
+            Err(error) if error.is_data() && dir.join(SETTINGS).exists() => {
+                Err(io_failed(step, &path)(error.into()))
+            }
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// Replaces the record in the container's directory.
+    pub(crate) fn save(&self, dir: &Path) -> Result<(), RuntimeError> {
+        let bytes = serde_json::to_vec(self).map_err(|error| failed("write the record", &error))?;
+        self.save_file(&dir.join(RECORD), &bytes)
+    }
+
+    /// Replaces a file of the container atomically, synced if the container outlives a reboot.
+    pub(crate) fn save_file(&self, path: &Path, bytes: &[u8]) -> Result<(), RuntimeError> {
+        let write = if self.is_durable() { files::write_atomic } else { files::write_volatile };
+        write(path, bytes).map_err(io_failed("write the container's files", path))
+    }
+
+    pub(crate) fn standalone(&self) -> Option<&Standalone> {
+        match &self.owner {
+            Owner::Task => None,
+            Owner::User(own) => Some(own),
+        }
+    }
+
+    pub(crate) fn is_durable(&self) -> bool {
+        self.standalone().is_some_and(|own| own.durable)
+    }
+
+    pub(crate) fn run(&self) -> u64 {
+        self.standalone().map_or(0, |own| own.run)
+    }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// File with the record, in the container's directory.
+pub(crate) const RECORD: &str = "container.json";
+/// File beside it with the bytes that the owner of a standalone container keeps there.
+pub(crate) const SETTINGS: &str = "settings";
+pub(crate) const STANDALONE_FORMAT: u32 = 2;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// As the first release wrote it. Never change the text; add new ones.
+    #[test]
+    fn a_recorded_container_of_format_1_is_read() {
+        let text = concat!(
+            r#"{"format":1,"id":"t1","name":"web.1.t1","image_id":"sha256:11","#,
+            r#""layers":["sha256:22"],"stop_signal":15,"cgroup":"/shoal/i0/t1","#,
+            r#""boot_id":"b0","created_at_ms":1767225600000}"#
+        );
+        let record = ContainerRecord {
+            format: 1,
+            id: "t1".into(),
+            name: "web.1.t1".into(),
+            image_id: "sha256:11".into(),
+            layers: vec!["sha256:22".into()],
+            stop_signal: 15,
+            cgroup: "/shoal/i0/t1".into(),
+            boot_id: "b0".into(),
+            created_at_ms: 1_767_225_600_000,
+            shown: DisplayFacts::default(),
+            volumes: Vec::new(),
+            own_volumes: Vec::new(),
+            health_retries: 0,
+            tty: false,
+            log_driver: None,
+            owner: Owner::Task,
+        };
+        assert_eq!(serde_json::from_str::<ContainerRecord>(text).unwrap(), record);
+        assert_eq!(serde_json::to_string(&record).unwrap(), text);
+    }
+}

@@ -1,0 +1,167 @@
+//! Containers that no task made: made once, and armed for each run.
+//!
+//! Owns: their configuration, and the file that their owner keeps with them.
+//! Does not know: docker's requests, restart policies, networks.
+//! Invariant: a run needs nothing of its images but the layers that the record holds.
+
+mod arm;
+mod make;
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::sync::{Arc, PoisonError};
+
+use ports::runtime::{ContainerConfig, RuntimeError};
+use types::{Labels, VolumeOptions};
+
+use crate::container::Phase;
+use crate::fail::{blocking, invalid, io_failed, refused};
+use crate::image::{ExecutionConfig, ImageConfig};
+use crate::record::{SETTINGS, Standalone};
+use crate::spec::{Program, Sources, resolve_program};
+use crate::{Attach, ContainerRuntime, Inner, Limits, Reader, Volume, Writer, operate, sweep};
+
+/// Everything needed to make a standalone container, or to prepare one of its runs.
+#[derive(Clone, Debug, Default)]
+pub struct StandaloneConfig {
+    /// Merged with the image's configuration: `spec.image` is the image's id, `spec.command` the
+    /// whole command line, and every volume has a name. `limits` counts instead of its resources.
+    /// The modes of PID and IPC may be `container:ID`, that of IPC also `shareable`.
+    pub container: ContainerConfig,
+    /// The image as it was asked for.
+    pub image_name: String,
+    pub limits: Limits,
+    pub domainname: String,
+    pub annotations: Labels,
+    /// Empty: the daemon's.
+    pub cgroup_parent: String,
+    pub private_cgroup_namespace: bool,
+    /// `None`: the defaults.
+    pub masked_paths: Option<Vec<String>>,
+    pub readonly_paths: Option<Vec<String>>,
+    /// Rows and columns of its terminal.
+    pub console_size: Option<(u16, u16)>,
+    /// The standard input is closed when that of an attached client ends.
+    pub stdin_once: bool,
+    /// The container whose network namespace, `hosts`, `hostname` and `resolv.conf` it shares.
+    pub network_of: Option<String>,
+    /// It outlives a reboot; else nothing of it is synced.
+    pub durable: bool,
+}
+
+impl ContainerRuntime {
+    /// Makes the container with its layer and `settings`, all or nothing, and fills its empty
+    /// volumes from the image.
+    pub async fn make(
+        &self,
+        config: &StandaloneConfig,
+        settings: Vec<u8>,
+    ) -> Result<(), RuntimeError> {
+        // Until the container holds its layers nobody may sweep them.
+        let kept = sweep::keep_layers(&self.inner).await;
+        let (inner, config) = (Arc::clone(&self.inner), config.clone());
+        blocking("create the container", move || {
+            let _kept = kept;
+            make::make(&inner, &config, &settings)
+        })
+        .await
+    }
+
+    /// Replaces the settings atomically.
+    pub async fn save_settings(&self, id: &str, settings: Vec<u8>) -> Result<(), RuntimeError> {
+        let container = self.container(id)?;
+        blocking("save the container's settings", move || {
+            let _alone = container.shared.saving.lock().unwrap_or_else(PoisonError::into_inner);
+            container.record.save_file(&container.dir.join(SETTINGS), &settings)
+        })
+        .await
+    }
+
+    /// Ids and settings of all standalone containers. After a power cut the settings of one that
+    /// is not durable may be empty or cut short.
+    pub async fn standalone_settings(&self) -> Result<Vec<(String, Vec<u8>)>, RuntimeError> {
+        let (step, all) = ("read the containers' settings", self.inner.all_containers());
+        blocking(step, move || {
+            let mut found = Vec::new();
+            for container in all.iter().filter(|one| one.record.standalone().is_some()) {
+                let path = container.dir.join(SETTINGS);
+                let settings = match std::fs::read(&path) {
+                    Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+                    read => read.map_err(io_failed(step, &path))?,
+                };
+                found.push((container.record.id.clone(), settings));
+            }
+            Ok(found)
+        })
+        .await
+    }
+
+    /// Prepares a run, counted from 1, of a container that does not run; it is `Created` then.
+    /// A run whose program was never executed may be prepared again.
+    pub async fn arm(&self, config: &StandaloneConfig, run: u64) -> Result<(), RuntimeError> {
+        let (id, config) = (&config.container.id, config.clone());
+        let last = self.container(id)?;
+        if last.phase().has_ended() {
+            // The event of its end comes before those of the next run.
+            last.wait_for(Phase::has_ended).await;
+        }
+        self.in_turn(arm::STEP, id, move |inner, last| arm::arm(inner, last, config, run)).await
+    }
+
+    /// Starts the container with these clients attached, which miss none of its output.
+    pub async fn start_attached(
+        &self,
+        id: &str,
+        clients: Vec<Attach>,
+    ) -> Result<Vec<(Reader, Writer)>, RuntimeError> {
+        operate::start(&self.inner, id, clients).await
+    }
+}
+
+fn program(config: &ContainerConfig, own: &Standalone) -> Result<Program, RuntimeError> {
+    let defaults = ExecutionConfig { shell: Some(own.shell.clone()), ..ExecutionConfig::default() };
+    resolve_program(config, &ImageConfig { config: Some(defaults), ..ImageConfig::default() })
+}
+
+/// Volumes, which are not mounted by this, and the images that a container holds.
+struct HeldSources<'a> {
+    inner: &'a Inner,
+    images: &'a BTreeMap<String, Vec<String>>,
+}
+
+impl Sources for HeldSources<'_> {
+    fn volume(
+        &self,
+        name: Option<&str>,
+        options: &VolumeOptions,
+    ) -> Result<(String, PathBuf), RuntimeError> {
+        let name = name.ok_or_else(|| invalid("--mount", "a volume needs a name"))?;
+        let volumes = &self.inner.volumes;
+        if volumes.find(name)?.is_none() {
+            volumes.take(&Volume {
+                name: name.to_owned(),
+                labels: options.labels.clone(),
+                options: options.driver.clone().unwrap_or_default().options,
+                ..Volume::default()
+            })?;
+        }
+        Ok((name.to_owned(), volumes.path(name)))
+    }
+
+    fn image(&self, reference: &str) -> Result<Vec<String>, RuntimeError> {
+        let other = || refused(arm::STEP, format!("it was not made with image {reference}"));
+        self.inner.store.layer_links(self.images.get(reference).ok_or_else(other)?)
+    }
+
+    fn api(&self) -> PathBuf {
+        self.inner.options.run_dir.join(crate::API_SOCKET)
+    }
+
+    fn data(&self) -> PathBuf {
+        self.inner.options.data_dir.clone()
+    }
+}
+
+/// Directory of the layer between the image and the container's own: see `image::init`.
+pub(crate) const INIT_LAYER: &str = "init";

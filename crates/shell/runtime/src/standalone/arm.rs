@@ -1,0 +1,199 @@
+//! Preparation of one run of a standalone container.
+//!
+//! Owns: the instructions for its shim, and the namespaces that it takes from other containers.
+//! Does not know: whether and when the run begins.
+//! Invariant: the record is written last. Until then a new daemon finds the run before, ended.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, PoisonError};
+
+use ports::runtime::RuntimeError;
+use shim::files;
+use shim::launch::Launch;
+use shim::oci::{Config, ConsoleSize, Namespace, NamespaceKind, Resources};
+use shim::process::ProcessIdentity;
+use types::container_id_of;
+
+use super::{HeldSources, INIT_LAYER, StandaloneConfig, program};
+use crate::container::Container;
+use crate::create::{build, make_dir};
+use crate::fail::{io_failed, refused};
+use crate::operate::SHIM_END_LIMIT;
+use crate::record::{ContainerRecord, Owner, Standalone};
+use crate::spec::{MountPlan, Sources};
+use crate::{Inner, hostfiles};
+
+pub(super) const STEP: &str = "prepare the container";
+
+/// Puts run `run` in the place of `last`. Blocks.
+pub(super) fn arm(
+    inner: &Arc<Inner>,
+    last: &Container,
+    mut config: StandaloneConfig,
+    run: u64,
+) -> Result<(), RuntimeError> {
+    let own = check_turn(last, run)?;
+    let (dir, step) = (&last.dir, io_failed(STEP, &last.dir));
+    let network = config.network_of.as_ref().map(|id| inner.existing(id)).transpose()?;
+    let donors = find_donors(inner, &config)?;
+    if let Some(network) = &network {
+        let name = fs::read_to_string(network.dir.join("hostname")).map_err(&step)?;
+        name.trim_end().clone_into(&mut config.container.spec.hostname);
+    }
+    let container = &config.container;
+    let program = program(container, own)?;
+    let sources = HeldSources { inner, images: &own.images };
+    let wanted = MountPlan::new(container, dir, &[], &sources)?;
+    inner.volumes.mount_named(&wanted.named)?;
+    let record = ContainerRecord {
+        name: container.name.clone(),
+        boot_id: inner.boot_id.clone(),
+        owner: Owner::User(Standalone { run, ..own.clone() }),
+        ..last.record.clone()
+    };
+    let mut layers = sources.image(&record.image_id)?;
+    layers.push(dir.join(INIT_LAYER).display().to_string());
+    let (mut launch, mut spec) = build(inner, container, layers, &program, &record, wanted)?;
+    (launch.more.run, launch.more.volatile) = (run, !own.durable);
+    launch.more.shims_group = Some(inner.options.instance_group().join(shim::SHIMS_GROUP));
+    // Filled when it was made: one that was emptied since stays empty.
+    launch.more.volumes.iter_mut().for_each(|volume| volume.fill = false);
+    complete(inner, &config, &mut spec)?;
+    join(donors, &mut launch, &mut spec);
+    clear(last, run)?;
+    match network {
+        Some(network) => share_host_files(&network.dir, dir),
+        None => hostfiles::write_all(dir, container, &config.domainname),
+    }
+    .map_err(&step)?;
+    for (name, bytes) in
+        [(files::SPEC, serde_json::to_vec(&spec)), (files::LAUNCH, serde_json::to_vec(&launch))]
+    {
+        record.save_file(&dir.join(name), &bytes.map_err(|error| step(error.into()))?)?;
+    }
+    record.save(dir)?;
+    last.shared.name.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&record.name);
+    inner.replace(last.next_run(inner, record));
+    last.end_waiting();
+    Ok(())
+}
+
+fn check_turn(last: &Container, run: u64) -> Result<&Standalone, RuntimeError> {
+    let own = last.record.standalone().ok_or_else(|| refused(STEP, "it belongs to a task"))?;
+    if last.phase().is_alive() {
+        return Err(refused(STEP, "it is running"));
+    }
+    if run < own.run.max(1) || run == own.run && last.started_at.get().is_some() {
+        return Err(refused(STEP, format!("run {run} does not follow run {}", own.run)));
+    }
+    Ok(own)
+}
+
+/// Removes the traces of the shim before, which would be taken for those of the next.
+fn clear(last: &Container, run: u64) -> Result<(), RuntimeError> {
+    let step = io_failed(STEP, &last.run_dir);
+    if last.record.run() > 0 {
+        last.wait_for_shim(SHIM_END_LIMIT)?;
+        last.kill_group()?;
+        let mut traces = [files::STATE, files::LOCK].map(|name| last.run_dir.join(name)).to_vec();
+        traces.push(last.dir.join(files::SHIM_LOG));
+        if last.record.run() == run {
+            traces.extend([&last.dir, &last.run_dir].map(|dir| dir.join(files::EXIT)));
+        }
+        traces.iter().try_for_each(|path| remove_if_there(path)).map_err(&step)?;
+    }
+    make_dir(&last.run_dir).map_err(step)
+}
+
+fn remove_if_there(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
+
+/// Links the files, which are only ever written in place: both containers see every change.
+fn share_host_files(from: &Path, dir: &Path) -> io::Result<()> {
+    hostfiles::NAMES.iter().try_for_each(|name| {
+        remove_if_there(&dir.join(name))?;
+        fs::hard_link(from.join(name), dir.join(name))
+    })
+}
+
+/// Adds the settings that a task's container does not have.
+fn complete(
+    inner: &Inner,
+    config: &StandaloneConfig,
+    spec: &mut Config,
+) -> Result<(), RuntimeError> {
+    let linux = &mut spec.linux;
+    let devices = std::mem::take(&mut linux.resources.devices);
+    linux.resources = Resources { devices, ..config.limits.resources(inner.features())? };
+    linux.namespaces.retain(|namespace| namespace.kind != NamespaceKind::Cgroup);
+    if config.private_cgroup_namespace {
+        linux.namespaces.push(Namespace { kind: NamespaceKind::Cgroup, path: None });
+    }
+    for (asked, paths) in [
+        (&config.masked_paths, &mut linux.masked_paths),
+        (&config.readonly_paths, &mut linux.readonly_paths),
+    ] {
+        if let Some(asked) = asked {
+            *paths = asked.iter().map(PathBuf::from).collect();
+        }
+    }
+    if linux.makes(NamespaceKind::Uts) {
+        spec.domainname.clone_from(&config.domainname);
+    }
+    spec.annotations.clone_from(&config.annotations);
+    let size = config.console_size.filter(|_| spec.process.terminal);
+    spec.process.console_size = size.map(|(height, width)| ConsoleSize { height, width });
+    Ok(())
+}
+
+/// A running container, and a namespace of it that is joined.
+struct Donor {
+    namespace: Namespace,
+    process: ProcessIdentity,
+}
+
+fn find_donors(inner: &Inner, config: &StandaloneConfig) -> Result<Vec<Donor>, RuntimeError> {
+    let host = &config.container.spec.host;
+    let mut donors = Vec::new();
+    for (id, kind, file, word) in [
+        (config.network_of.as_deref(), NamespaceKind::Network, "net", "network"),
+        (host.ipc_mode.strip_prefix("container:"), NamespaceKind::Ipc, "ipc", "IPC"),
+        (host.pid_mode.strip_prefix("container:"), NamespaceKind::Pid, "pid", "PID"),
+    ] {
+        let Some(id) = id else { continue };
+        let refusal = |reason: &str| {
+            let id = container_id_of(id);
+            refused(STEP, format!("failed to join {word} namespace: container {id}{reason}"))
+        };
+        let donor = inner.existing(id)?;
+        let process = donor.running(STEP).ok().and_then(|pid| ProcessIdentity::observe(pid).ok());
+        let process = process.filter(|process| donor.has_process(process.pid));
+        let process = process.ok_or_else(|| refusal(" is not running"))?;
+        if kind == NamespaceKind::Ipc
+            && !donor.record.standalone().is_some_and(|own| own.shares_ipc)
+        {
+            let hint = "use IpcMode:shareable for the donor container";
+            return Err(refusal(&format!(": non-shareable IPC (hint: {hint})")));
+        }
+        let path = Some(format!("/proc/{}/ns/{file}", process.pid).into());
+        donors.push(Donor { namespace: Namespace { kind, path }, process });
+    }
+    Ok(donors)
+}
+
+fn join(donors: Vec<Donor>, launch: &mut Launch, spec: &mut Config) {
+    for Donor { namespace, process } in donors {
+        if namespace.kind == NamespaceKind::Ipc {
+            launch.more.shm_of = Some(process.clone());
+        }
+        launch.more.donors.push(process);
+        spec.linux.namespaces.retain(|own| own.kind != namespace.kind);
+        spec.linux.namespaces.push(namespace);
+    }
+}

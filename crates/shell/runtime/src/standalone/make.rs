@@ -1,0 +1,176 @@
+//! Creation of a standalone container.
+//!
+//! Owns: its directory before the first run, with enough of a configuration to copy files.
+//! Does not know: devices, users, namespaces: a run may fail for them, the creation does not.
+//! Invariant: the directory gets its name only when it is complete, and synced if it is durable.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use ports::runtime::RuntimeError;
+use shim::files;
+use shim::launch::{Launch, More};
+use shim::oci::{Config, Process, Root};
+use types::{MountKind, container_id_of};
+
+use super::{HeldSources, INIT_LAYER, StandaloneConfig, program};
+use crate::Inner;
+use crate::create::{check_id, make_layer, new_record};
+use crate::fail::{failed, invalid, io_failed, refused};
+use crate::image::init::{Lower, PathKind};
+use crate::image::{ImageConfig, StoredImage};
+use crate::record::{ContainerRecord, Owner, RECORD, SETTINGS, STANDALONE_FORMAT, Standalone};
+use crate::spec::{MountPlan, all_mounts, inside};
+
+/// Blocks.
+pub(super) fn make(
+    inner: &Arc<Inner>,
+    config: &StandaloneConfig,
+    settings: &[u8],
+) -> Result<(), RuntimeError> {
+    let id = &config.container.id;
+    check_id(id)?;
+    if inner.container(id).is_some() {
+        return Err(refused(STEP, format!("{id} exists already")));
+    }
+    let image = inner.image(&config.container.spec.image)?;
+    let draft = Draft::new(inner, config, &image)?;
+    let (staging, dir) = (inner.store.ingest_path()?, inner.container_dir(id));
+    let made = make_layer(&staging, &config.container, &draft.record)
+        .and_then(|()| draft.prepare_files(inner, &image, &staging))
+        .and_then(|()| draft.write(&staging, settings).map_err(io_failed(STEP, &staging)))
+        .and_then(|()| fs::rename(&staging, &dir).map_err(io_failed(STEP, &dir)));
+    made.inspect_err(|_| inner.store.discard(&staging))?;
+    if config.durable {
+        inner.sync_containers().inspect_err(|_| inner.store.discard(&dir))?;
+    }
+    inner.add(draft.record);
+    Ok(())
+}
+
+/// The documents of a container that is not on disk yet.
+struct Draft {
+    record: ContainerRecord,
+    launch: Launch,
+    spec: Config,
+}
+
+impl Draft {
+    fn new(
+        inner: &Inner,
+        config: &StandaloneConfig,
+        image: &StoredImage,
+    ) -> Result<Self, RuntimeError> {
+        let (container, dir) = (&config.container, inner.container_dir(&config.container.id));
+        let own = own_fields(inner, config, image)?;
+        let program = program(container, &own)?;
+        let sources = HeldSources { inner, images: &own.images };
+        let wanted = MountPlan::new(container, &dir, &[], &sources)?;
+        let mut record = ContainerRecord {
+            format: STANDALONE_FORMAT,
+            layers: own.images.values().flatten().cloned().collect(),
+            owner: Owner::User(own),
+            ..new_record(inner, container, image, &program, &wanted)
+        };
+        record.shown.image.clone_from(&config.image_name);
+        if !config.cgroup_parent.is_empty() {
+            record.cgroup =
+                inside(Path::new(&config.cgroup_parent)).join(container_id_of(&record.id));
+        }
+        let spec = Config {
+            root: Root { path: dir.join(files::ROOTFS), readonly: container.spec.read_only },
+            mounts: all_mounts(container, &dir, &wanted),
+            process: Process {
+                args: program.args,
+                env: program.env,
+                cwd: program.workdir,
+                ..Process::default()
+            },
+            ..Config::default()
+        };
+        let mut layers = inner.store.layer_links(&image.layers)?;
+        layers.push(dir.join(INIT_LAYER).display().to_string());
+        let MountPlan { volumes, images, shared, .. } = wanted;
+        let launch = Launch {
+            format: files::FORMAT,
+            layers_dir: inner.store.layers_dir(),
+            layers,
+            user: program.user,
+            more: More { volumes, images, shared, volatile: !config.durable, ..More::default() },
+            ..Launch::default()
+        };
+        Ok(Self { record, launch, spec })
+    }
+
+    /// Makes the init layer and fills volumes: others may use them before this container has run.
+    fn prepare_files(
+        &self,
+        inner: &Inner,
+        image: &StoredImage,
+        staging: &Path,
+    ) -> Result<(), RuntimeError> {
+        let (init, step) = (staging.join(INIT_LAYER), io_failed(STEP, staging));
+        let lower = Lower::make_init(&inner.store, &image.layers, &init).map_err(&step)?;
+        let workdir = &self.spec.process.cwd;
+        if lower.kind(workdir).map_err(&step)? == PathKind::Other {
+            let problem = format!("Cannot mkdir: {} is not a directory", workdir.display());
+            return Err(invalid("workdir", problem));
+        }
+        let mut volumes = Vec::new();
+        for volume in self.launch.more.volumes.iter().filter(|volume| volume.fill) {
+            if lower.kind(&volume.target).map_err(&step)? == PathKind::Directory {
+                inner.volumes.mount_named(inner.volumes.name_of(&volume.path).as_slice())?;
+                volumes.push(volume.clone());
+            }
+        }
+        if volumes.is_empty() {
+            return Ok(());
+        }
+        let mut launch =
+            Launch { more: More { volumes, ..More::default() }, ..self.launch.clone() };
+        launch.layers.pop();
+        launch.layers.push(init.display().to_string());
+        shim::view::fill_volumes(staging, &launch).map_err(|error| failed("fill a volume", &error))
+    }
+
+    fn write(&self, dir: &Path, settings: &[u8]) -> io::Result<()> {
+        let documents = [
+            (files::SPEC, serde_json::to_vec(&self.spec)?),
+            (files::LAUNCH, serde_json::to_vec(&self.launch)?),
+            (SETTINGS, settings.to_vec()),
+            (RECORD, serde_json::to_vec(&self.record)?),
+        ];
+        documents.iter().try_for_each(|(name, bytes)| fs::write(dir.join(name), bytes))?;
+        if self.record.is_durable() {
+            let mut names = documents.iter().map(|(name, _)| *name).chain(["."]);
+            names.try_for_each(|name| File::open(dir.join(name))?.sync_all())?;
+        }
+        Ok(())
+    }
+}
+
+fn own_fields(
+    inner: &Inner,
+    config: &StandaloneConfig,
+    image: &StoredImage,
+) -> Result<Standalone, RuntimeError> {
+    let spec = &config.container.spec;
+    let mut images = BTreeMap::from([(image.id.clone(), image.layers.clone())]);
+    for mount in spec.mounts.iter().filter(|mount| mount.kind == MountKind::Image) {
+        images.insert(mount.source.clone(), inner.image(&mount.source)?.layers);
+    }
+    let defaults = ImageConfig::parse(image.config_json.as_bytes())?.config;
+    Ok(Standalone {
+        run: 0,
+        durable: config.durable,
+        stdin_once: config.stdin_once,
+        shares_ipc: !matches!(spec.host.ipc_mode.as_str(), "" | "private" | "none"),
+        shell: defaults.and_then(|defaults| defaults.shell).unwrap_or_default(),
+        images,
+    })
+}
+
+const STEP: &str = "create the container";

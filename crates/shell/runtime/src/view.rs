@@ -1,0 +1,130 @@
+//! A container's files seen from outside, whether it runs or not.
+//!
+//! Owns: choosing the way to them, and what is told of the whole tree: changes, size, archive.
+//! Does not know: how they are mounted.
+//! Invariant: a process's root is used only if that process was the container's after it was opened.
+
+use std::io;
+use std::os::fd::{AsFd, AsRawFd};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::Stream;
+use ports::runtime::RuntimeError;
+use shim::process::ProcessIdentity;
+use shim::view::{Access, Scope, View};
+
+use crate::container::{Container, Phase};
+use crate::facts::bytes_below;
+use crate::fail::{blocking, io_failed, refused};
+use crate::image::diff;
+use crate::image::init::Lower;
+use crate::image::tree::{TreePart, write_seen};
+use crate::operate::SHIM_END_LIMIT;
+use crate::record::ContainerRecord;
+use crate::save::pieces;
+use crate::standalone::INIT_LAYER;
+use crate::{ContainerRuntime, Inner};
+
+impl ContainerRuntime {
+    /// Paths that differ from the image, sorted: 0 is changed, 1 added, 2 deleted.
+    pub async fn changes(&self, id: &str) -> Result<Vec<(String, u8)>, RuntimeError> {
+        let (container, inner) = (self.container(id)?, Arc::clone(&self.inner));
+        let view = self.view(&container, Scope::Layer).await?;
+        blocking(STEP, move || {
+            let layers = inner.image_layers(&container.record)?;
+            let mut changes = Lower::open(&inner.store, &layers, &container.dir.join(INIT_LAYER))
+                .and_then(|lower| diff::changes(&view.root, &lower))
+                .map_err(io_failed(STEP, &container.dir))?;
+            if container.record.standalone().is_none() {
+                // A task's container has no init layer for them.
+                changes.retain(|(path, _)| !MOUNT_POINTS.contains(&path.as_str()));
+                if !changes.iter().any(|(path, _)| path.starts_with("/etc/")) {
+                    changes.retain(|(path, _)| path != "/etc");
+                }
+            }
+            Ok(changes)
+        })
+        .await
+    }
+
+    /// An archive of the container's root file system, without what is mounted into it.
+    pub async fn export(
+        &self,
+        id: &str,
+    ) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + use<>, RuntimeError> {
+        let root = self.view(&self.container(id)?, Scope::Rootfs).await?.root;
+        Ok(pieces(Box::new(move |out| write_seen(TreePart::whole(root), out))))
+    }
+
+    /// Bytes of the files in the container's own layer; zero for what cannot be read.
+    pub async fn layer_size(&self, id: &str) -> u64 {
+        let Ok(container) = self.container(id) else { return 0 };
+        let Ok(view) = self.view(&container, Scope::Layer).await else { return 0 };
+        let measured = tokio::task::spawn_blocking(move || {
+            bytes_below(Path::new(&format!("/proc/self/fd/{}", view.root.as_fd().as_raw_fd())))
+        });
+        measured.await.unwrap_or_default()
+    }
+
+    /// For writing the caller holds the lock of the container's layer.
+    pub(crate) async fn view(
+        &self,
+        container: &Arc<Container>,
+        scope: Scope,
+    ) -> Result<View, RuntimeError> {
+        let settled = container.wait_for(|phase| *phase != Phase::Starting);
+        let phase = tokio::time::timeout(START_LIMIT, settled).await;
+        if let Phase::Running { pid, .. } = phase.map_err(|_| refused(STEP, "it is starting"))? {
+            let this = Arc::clone(container);
+            let opened = blocking(STEP, move || open_running(&this, scope, pid)).await;
+            let ended = tokio::time::timeout(END_LIMIT, container.wait_for(Phase::has_ended));
+            if opened.is_ok() || ended.await.is_err() {
+                return opened;
+            }
+        }
+        let (container, inner) = (Arc::clone(container), Arc::clone(&self.inner));
+        blocking(STEP, move || {
+            if let Scope::Mounts(access) = scope {
+                inner.volumes.mount_named(&container.record.volumes)?;
+                if access == Access::Write {
+                    container.wait_for_shim(SHIM_END_LIMIT)?;
+                }
+            }
+            View::of_stopped(&container.dir, scope).map_err(io_failed(STEP, &container.dir))
+        })
+        .await
+    }
+}
+
+impl Inner {
+    /// Layers of a container's image, lowest first.
+    pub(crate) fn image_layers(
+        &self,
+        record: &ContainerRecord,
+    ) -> Result<Vec<String>, RuntimeError> {
+        match record.standalone().and_then(|own| own.images.get(&record.image_id)) {
+            Some(layers) => Ok(layers.clone()),
+            None => Ok(self.image(&record.image_id)?.layers),
+        }
+    }
+}
+
+fn open_running(container: &Container, scope: Scope, pid: u32) -> Result<View, RuntimeError> {
+    let step = io_failed(STEP, &container.dir);
+    let first = ProcessIdentity::observe(pid).map_err(&step)?;
+    let view = View::of_running(&container.dir, scope, pid).map_err(&step)?;
+    match container.has_process(pid) && first.is_alive() {
+        true => Ok(view),
+        false => Err(refused(STEP, "it has just ended")),
+    }
+}
+
+const STEP: &str = "look into the container";
+const MOUNT_POINTS: [&str; 6] =
+    ["/dev", "/proc", "/sys", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
+const START_LIMIT: Duration = Duration::from_secs(50);
+/// From the end of a container's program to the report of it.
+const END_LIMIT: Duration = Duration::from_secs(5);

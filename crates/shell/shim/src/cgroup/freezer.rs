@@ -1,0 +1,60 @@
+//! Pausing all processes of a group.
+//!
+//! Owns: the freezer's files on cgroup v1 and v2.
+//! Does not know: why a container is paused.
+//! Invariant: a group that could not be frozen in time is thawed again.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use super::{Cgroups, RETRY, parse_counter};
+
+impl Cgroups {
+    /// Returns once no process of the group runs any more.
+    pub fn freeze(&self, path: &Path, limit: Duration) -> io::Result<()> {
+        let (file, frozen, _) = self.freezer(path);
+        let deadline = Instant::now() + limit;
+        while Instant::now() < deadline {
+            // Again each time: on v1 that catches processes that were made meanwhile.
+            fs::write(&file, frozen)?;
+            let is_done = match self.unified {
+                true => {
+                    let events = fs::read_to_string(file.with_file_name("cgroup.events"))?;
+                    parse_counter(&events, "frozen") == 1
+                }
+                false => fs::read_to_string(&file)?.trim() == frozen,
+            };
+            if is_done {
+                return Ok(());
+            }
+            std::thread::sleep(RETRY);
+        }
+        self.thaw(path)?;
+        Err(io::Error::new(io::ErrorKind::TimedOut, "some processes do not stop"))
+    }
+
+    pub fn thaw(&self, path: &Path) -> io::Result<()> {
+        let (file, _, thawed) = self.freezer(path);
+        fs::write(file, thawed)
+    }
+
+    /// `true` if the group is frozen or on its way there.
+    #[must_use]
+    pub fn is_frozen(&self, path: &Path) -> bool {
+        let (file, _, thawed) = self.freezer(path);
+        fs::read_to_string(file).is_ok_and(|state| state.trim() != thawed)
+    }
+
+    /// The switch, and its words for frozen and thawed.
+    fn freezer(&self, path: &Path) -> (PathBuf, &'static str, &'static str) {
+        let below = path.strip_prefix("/").unwrap_or(path);
+        match self.unified {
+            true => (self.root.join(below).join("cgroup.freeze"), "1", "0"),
+            false => {
+                (self.root.join("freezer").join(below).join("freezer.state"), "FROZEN", "THAWED")
+            }
+        }
+    }
+}

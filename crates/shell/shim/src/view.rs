@@ -1,0 +1,151 @@
+//! The file tree of a container that does not run, for the daemon.
+//!
+//! Owns: a mount namespace with the container's layers, volumes and binds.
+//! Does not know: what is read or written there.
+//! Invariant: nothing is mounted for anybody else, and all is gone with the view. Only a view for
+//! writing changes the container's layer; the caller keeps it from starting meanwhile.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
+
+use crate::launch::{Launch, VolumeUse};
+use crate::oci::Config;
+use crate::rootfs::{Root, leave_mount_namespace, mount_overlay};
+pub use crate::space::Access;
+use crate::{executor, files, space, volumes};
+
+/// Part of a container's files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Its own layer, with the marks of overlayfs.
+    Layer,
+    /// All layers together.
+    Rootfs,
+    /// All layers, with volumes and binds over them.
+    Mounts(Access),
+}
+
+#[derive(Debug)]
+pub struct View {
+    pub root: Root,
+    /// Keeps the mounts below the root in their places.
+    _namespace: Option<File>,
+}
+
+impl View {
+    /// Mounts the files of the container in `dir`. Blocks.
+    pub fn of_stopped(dir: &Path, scope: Scope) -> io::Result<Self> {
+        if scope == Scope::Layer && !dir.join(files::SPACE).exists() {
+            return Ok(Self { root: Root::open(&dir.join("upper"))?, _namespace: None });
+        }
+        in_own_mounts(|| {
+            let root = Root::open(&mount_scope(dir, scope)?)?;
+            Ok(Self { root, _namespace: Some(File::open("/proc/thread-self/ns/mnt")?) })
+        })
+    }
+
+    /// Finds the same among the mounts of the container's first process and of its shim. The
+    /// caller checks afterwards that `pid` still is that process.
+    pub fn of_running(dir: &Path, scope: Scope, pid: u32) -> io::Result<Self> {
+        let below = match scope {
+            Scope::Mounts(_) => None,
+            Scope::Rootfs => Some(dir.join(files::ROOTFS)),
+            Scope::Layer if dir.join(files::SPACE).exists() => {
+                Some(dir.join(files::SPACE_MOUNT).join("upper"))
+            }
+            Scope::Layer => return Self::of_stopped(dir, scope),
+        };
+        let Some(below) = below else {
+            let root = Root::open(Path::new(&format!("/proc/{pid}/root")))?;
+            return Ok(Self { root, _namespace: Some(File::open(format!("/proc/{pid}/ns/mnt"))?) });
+        };
+        let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+        let shim = status.lines().find_map(|line| line.strip_prefix("PPid:"));
+        let shim = shim.ok_or(io::ErrorKind::NotFound)?.trim();
+        let root = Root::open(Path::new(&format!("/proc/{shim}/root")))?.below(&below)?;
+        Ok(Self { root, _namespace: None })
+    }
+}
+
+/// Gives the empty ones among the volumes of `launch` what its layers have at their targets.
+pub fn fill_volumes(dir: &Path, launch: &Launch) -> io::Result<()> {
+    in_own_mounts(|| {
+        let root = Root::open(&mount_overlay(launch, &scratch(dir)?, dir)?)?;
+        volumes::prepare(&root, &launch.more.volumes)
+    })
+}
+
+fn in_own_mounts<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    let alone = || {
+        // Mounts and the working directory of this thread alone.
+        unshare(CloneFlags::CLONE_FS)?;
+        leave_mount_namespace()?;
+        work()
+    };
+    let done = std::thread::scope(|scope| scope.spawn(alone).join());
+    done.unwrap_or_else(|_| Err(io::Error::other("the thread that mounts has ended")))
+}
+
+/// Answers where the root is.
+fn mount_scope(dir: &Path, scope: Scope) -> io::Result<PathBuf> {
+    let mut launch: Launch =
+        files::read_record(&dir.join(files::LAUNCH))?.ok_or(io::ErrorKind::NotFound)?;
+    let access = if let Scope::Mounts(access) = scope { access } else { Access::Read };
+    let mut own = space::open(dir, access)?;
+    if access == Access::Read {
+        // A file system of its own has none before its first use.
+        let upper = Some(own.join("upper")).filter(|upper| upper.exists());
+        let upper = upper.unwrap_or_else(|| dir.join("upper"));
+        if scope == Scope::Layer {
+            return Ok(upper);
+        }
+        launch.layers.push(upper.display().to_string());
+        own = scratch(dir)?;
+        fs::set_permissions(own.join("upper"), fs::metadata(upper)?.permissions())?;
+    }
+    let rootfs = mount_overlay(&launch, &own, dir)?;
+    if scope != Scope::Rootfs {
+        mount_binds(dir, &launch, &rootfs)?;
+    }
+    Ok(rootfs)
+}
+
+/// An upper directory in memory, which takes the mount points that a reader needs.
+fn scratch(dir: &Path) -> io::Result<PathBuf> {
+    let at = dir.join("work");
+    mount(Some("tmpfs"), &at, Some("tmpfs"), MsFlags::empty(), None::<&str>)?;
+    ["upper", "work"].iter().try_for_each(|name| fs::create_dir(at.join(name)))?;
+    Ok(at)
+}
+
+fn mount_binds(dir: &Path, launch: &Launch, rootfs: &Path) -> io::Result<()> {
+    let config: Config =
+        files::read_record(&dir.join(files::SPEC))?.ok_or(io::ErrorKind::NotFound)?;
+    let root = Root::open(rootfs)?;
+    volumes::mount_images(&launch.layers_dir, &launch.more.images)?;
+    let unfilled = |volume: &VolumeUse| VolumeUse { fill: false, ..volume.clone() };
+    volumes::prepare(&root, &launch.more.volumes.iter().map(unfilled).collect::<Vec<_>>())?;
+    // Files are copied there before the first start. The start says what is wrong with it.
+    let _ = crate::container::make_workdir_of(&root, launch, &config);
+    for mut bind in config.mounts.iter().filter(|mount| mount.kind == "bind").cloned() {
+        let shared = launch.more.shared.iter().find(|one| one.at == Path::new(&bind.source));
+        if let Some(shared) = shared {
+            bind.source = shared.source.display().to_string();
+        }
+        // Secrets are gone with the run, and so is the memory that these mount points were in.
+        let is_kernels =
+            ["/dev", "/proc", "/sys"].iter().any(|at| bind.destination.starts_with(at));
+        if !is_kernels && Path::new(&bind.source).exists() {
+            executor::make_mount(&root, &bind, &config)?;
+        }
+    }
+    if config.root.readonly {
+        let flags = MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY;
+        mount(None::<&str>, rootfs, None::<&str>, flags, None::<&str>)?;
+    }
+    Ok(())
+}
