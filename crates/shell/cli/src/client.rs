@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use engine::{Body, HijackedStream, Line, Unsent, escaped, fault_of};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use pki::ClientFiles;
 use serde::Serialize;
@@ -64,7 +64,20 @@ pub(crate) fn request(method: Method, path: &str, body: Body) -> Result<Request<
     request.map_err(|error| CliError::failed(format!("cannot ask for {path}: {error}")))
 }
 
+/// A query of the values that are given.
+pub(crate) fn query<'a>(pairs: impl IntoIterator<Item = (&'a str, Option<&'a str>)>) -> String {
+    let pairs =
+        pairs.into_iter().filter_map(|(key, value)| Some(format!("{key}={}", escaped(value?))));
+    pairs.collect::<Vec<_>>().join("&")
+}
+
 impl Daemon {
+    /// Sends a request without a body, whose answer has nothing to say.
+    pub(crate) async fn act(&mut self, method: Method, path: &str) -> Result<(), CliError> {
+        let answer = self.send(request(method, path, Body::default())?).await?;
+        whole(answer.into_body()).await.map(drop)
+    }
+
     /// The object at `path`.
     pub(crate) async fn get<T>(&mut self, path: &str) -> Result<T, CliError>
     where
@@ -172,7 +185,8 @@ impl Daemon {
             answered => answered,
         };
         let answer = answered.map_err(|unsent| lost(&unsent))?;
-        if answer.status().is_success() {
+        // 304: the container is started or stopped already.
+        if answer.status().is_success() || answer.status() == StatusCode::NOT_MODIFIED {
             return Ok(answer);
         }
         let (head, body) = answer.into_parts();
@@ -196,8 +210,12 @@ impl Daemon {
     /// Another connection beside this one; not through ssh, which may ask its user something.
     pub(crate) async fn beside(&self) -> Option<Self> {
         self.host.socket()?;
-        let line = self.host.open().await.ok()?;
-        Some(Self { host: self.host.clone(), line })
+        self.another().await.ok()
+    }
+
+    /// Another connection, to any kind of host.
+    pub(crate) async fn another(&self) -> Result<Self, CliError> {
+        Ok(Self { host: self.host.clone(), line: self.host.open().await? })
     }
 }
 

@@ -15,6 +15,7 @@ use crate::client::{self, Host};
 const KINDS: &[(&str, &str, &str)] = &[
     ("CONTAINER", "/containers/json?all=1", "/Names/0"),
     ("IMAGE", "/images/json", "/RepoTags/0"),
+    ("IMAGE [COMMAND] [ARG...]", "/images/json", "/RepoTags/0"),
     ("NETWORK", "/networks", "/Name"),
     ("NODE", "/nodes", "/Description/Hostname"),
     ("SERVICE", "/services", "/Spec/Name"),

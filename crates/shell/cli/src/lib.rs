@@ -8,7 +8,9 @@ mod args;
 mod client;
 mod commands;
 mod complete;
+mod create;
 mod credentials;
+mod detach_keys;
 mod error;
 mod judge;
 mod mounts;
@@ -20,6 +22,7 @@ pub mod reference;
 mod spec;
 mod values;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::error::ContextKind;
@@ -60,11 +63,7 @@ const COMPLETE_VAR: &str = "SHOAL_COMPLETE";
 pub fn parse(build: Build) -> Result<Invocation, ExitCode> {
     // Ends the process when it is the shell that asks.
     CompleteEnv::with_factory(move || command(build)).var(COMPLETE_VAR).complete();
-    let mut command = command(build);
-    let args = command
-        .try_get_matches_from_mut(std::env::args_os())
-        .and_then(|matches| args::Args::from_arg_matches(&matches));
-    match args {
+    match parse_words(build, &std::env::args_os().collect::<Vec<_>>()) {
         Ok(args::Args { command: args::Command::Daemon(daemon), .. }) => {
             Ok(Invocation::Daemon(daemon))
         }
@@ -85,16 +84,26 @@ pub fn parse(build: Build) -> Result<Invocation, ExitCode> {
     }
 }
 
+fn parse_words(build: Build, words: &[OsString]) -> Result<args::Args, clap::Error> {
+    // Values of flags are tried second, so that help and errors show flags without them.
+    let matches = command(build).try_get_matches_from(words).or_else(|error| {
+        with_flag_values(command(build)).try_get_matches_from(words).map_err(|_| error)
+    })?;
+    args::Args::from_arg_matches(&matches)
+}
+
+/// Takes `--rm=true` and `-t=false`, as scripts for docker write them.
+fn with_flag_values(command: clap::Command) -> clap::Command {
+    let allow = |arg: clap::Arg| match arg.get_action() {
+        clap::ArgAction::SetTrue => arg.num_args(0..=1).require_equals(true),
+        _ => arg,
+    };
+    command.mut_args(allow).mut_subcommands(with_flag_values)
+}
+
 /// Returns a hint that names Shoal's counterpart of a docker command.
 fn instead_of(command: &str) -> Option<&'static str> {
     Some(match command {
-        "run" | "create" => {
-            "containers belong to services: `shoal service create --name NAME IMAGE` starts one"
-        }
-        "start" | "stop" | "restart" | "update" => {
-            "containers belong to services: see `shoal service --help`"
-        }
-        "rm" => "`shoal service rm NAME` removes a service with its containers",
         "images" => "`shoal image ls` lists them",
         "pull" => "`shoal image pull NAME` does it",
         "load" | "save" | "tag" | "history" => "it is below `shoal image`",
@@ -166,9 +175,19 @@ mod tests {
     }
 
     #[test]
+    fn flags_take_true_and_false() {
+        let words = ["shoal", "run", "--rm=true", "-it=false", "x"].map(OsString::from);
+        let parsed = parse_words(Build { version: "0", commit: "0" }, &words).unwrap().command;
+        let args::Command::Common(commands::container::Common::Run(run)) = parsed else {
+            panic!("not a run")
+        };
+        assert!(run.create.rm && run.streams().stdin && !run.streams().tty);
+    }
+
+    #[test]
     fn commands_of_docker_point_to_what_is_there() {
         let build = Build { version: "0", commit: "0" };
-        for line in ["run nginx", "images", "stack deploy"] {
+        for line in ["pull nginx", "images", "stack deploy"] {
             let words = ["shoal"].into_iter().chain(line.split_whitespace());
             let error = command(build).try_get_matches_from(words).unwrap_err();
             let wrong = error.get(ContextKind::InvalidSubcommand).unwrap().to_string();

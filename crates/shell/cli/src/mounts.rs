@@ -12,7 +12,7 @@ use types::{
 use crate::values::parse_bytes;
 
 /// Fields between commas; one in quotes may hold some itself.
-fn fields(text: &str) -> Result<Vec<String>, String> {
+pub(crate) fn fields(text: &str) -> Result<Vec<String>, String> {
     let (mut fields, mut field, mut quoted) = (Vec::new(), String::new(), false);
     for c in text.chars() {
         match c {

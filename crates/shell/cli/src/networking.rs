@@ -68,14 +68,14 @@ fn empty() -> PortSpec {
     }
 }
 
-fn protocol(name: &str) -> Result<PortProtocol, String> {
+pub(crate) fn protocol(name: &str) -> Result<PortProtocol, String> {
     let lower = name.to_ascii_lowercase();
     let known = PortProtocol::from_name(&lower).filter(|_| !lower.is_empty());
     known.ok_or_else(|| format!("invalid protocol {name}: tcp, udp or sctp"))
 }
 
 /// `80` or `8000-8010`.
-fn range(text: &str, what: &str) -> Result<(u16, u16), String> {
+pub(crate) fn range(text: &str, what: &str) -> Result<(u16, u16), String> {
     let number = |text: &str| {
         let number = text.parse::<u16>();
         number.map_err(|_| format!("invalid {what} port '{text}': from 1 to 65535"))

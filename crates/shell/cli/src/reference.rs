@@ -5,7 +5,9 @@
 
 use std::fmt::Write;
 
-use clap::{Arg, Command};
+use clap::{Arg, Command, Subcommand};
+
+use crate::commands::container::Common;
 
 /// The page for `command` and everything below it.
 #[must_use]
@@ -15,7 +17,8 @@ pub fn markdown(command: &Command) -> String {
          Generated from the definitions in `crates/shell/cli` by `cargo xtask docs`; do not \
          edit.\n\n\
          Exit codes: 0 done, 1 failed, 124 `--wait-timeout` ended first, 125 the command line is \
-         wrong.\n",
+         wrong. `shoal run` ends with the code of its program, or with 125 when the container cannot \
+         be created or started, 126 when the program cannot be executed, 127 when it is not found.\n",
     );
     let mut root = command.clone();
     root.build();
@@ -52,7 +55,10 @@ fn write_command(page: &mut String, command: &Command, path: &str) -> std::fmt::
     if children.is_empty() || path == "shoal" {
         write_args(page, &positionals, &options, path)?;
     }
-    for child in children {
+    // Most commands for containers are described once, at the top level.
+    let is_repeated =
+        |child: &Command| path == "shoal container" && Common::has_subcommand(child.get_name());
+    for child in children.into_iter().filter(|child| !is_repeated(child)) {
         write_command(page, child, &format!("{path} {}", child.get_name()))?;
     }
     Ok(())

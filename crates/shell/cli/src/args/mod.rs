@@ -11,8 +11,8 @@ pub(crate) mod task;
 use clap::{Parser, Subcommand};
 
 use crate::commands::{
-    container, copy, data, events, exec, explain, image, inside, inspect, login, network, node,
-    service, space, swarm, system, volume,
+    container, data, events, explain, image, inspect, login, network, node, service, space, swarm,
+    system, volume,
 };
 
 /// Runs containers on a cluster of hosts.
@@ -73,27 +73,20 @@ pub(crate) enum Command {
     /// Manage the images of this node
     #[command(subcommand)]
     Image(image::Command),
+    /// Manage the containers of this node
+    #[command(subcommand)]
+    Container(container::Command),
     /// List the containers of this node
-    Ps(container::Ps),
+    Ps(container::list::Ps),
     /// Show everything about objects of any kind
     Inspect(inspect::Inspect),
-    /// Show the output of a container of this node
-    Logs(container::Logs),
-    /// Run a program in a container
-    Exec(exec::Exec),
-    /// Join the streams of a container's own program
-    Attach(exec::Attach),
-    /// List the processes of a container
-    Top(inside::Top),
-    /// Show what containers use of their nodes
-    Stats(inside::Stats),
-    /// Copy files out of a container or into one
-    Cp(copy::Copy),
-    /// Send a signal to the programs of containers
-    Kill(inside::Kill),
+    #[command(flatten)]
+    Common(container::Common),
+    /// Make an image of a tar archive of a file system
+    Import(image::import::Import),
     /// Say why a service, task or node is as it is, and what would help
     Explain(explain::Explain),
-    /// Show what happens in the cluster, as it happens
+    /// Show what happens on this node and, on a manager, in the cluster
     Events(events::Events),
     /// Log in to a registry
     Login(login::Login),
@@ -105,7 +98,7 @@ pub(crate) enum Command {
     Version(system::VersionArgs),
     /// Print the completion script of a shell
     Completion(system::Completion),
-    /// Manage the disk space of this node
+    /// Manage the disk space of this node, and prepare its shutdown
     #[command(subcommand)]
     System(space::System),
 }

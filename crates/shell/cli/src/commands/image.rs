@@ -4,7 +4,8 @@
 //! Does not know: how images are kept.
 //! Invariant: an archive is sent in chunks as the daemon takes them, never read whole.
 
-mod save;
+pub(crate) mod import;
+pub(super) mod save;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -30,7 +31,7 @@ use super::space::Prune;
 use super::{Failures, confirmed, now, print, print_inspected, print_line, unknown_filter};
 use crate::args::InspectFormat;
 use crate::args::{Filters, ListFormat};
-use crate::client::{Daemon, Lines, ListFilters, REGISTRY_LOGIN, request};
+use crate::client::{Daemon, Lines, ListFilters, REGISTRY_LOGIN, query, request};
 use crate::credentials::{self, Credentials};
 use crate::error::CliError;
 use crate::output::{List, Row, human, row_of};
@@ -39,6 +40,8 @@ use crate::output::{List, Row, human, row_of};
 pub(crate) enum Command {
     /// Load images from a tar archive (docker save or OCI) into this node
     Load(Load),
+    /// Make an image of a tar archive of a file system
+    Import(import::Import),
     /// List the images of this node
     #[command(visible_alias = "list")]
     Ls(Ls),
@@ -151,6 +154,7 @@ pub(crate) struct Rm {
 pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), CliError> {
     match command {
         Command::Load(args) => load(daemon, &args).await,
+        Command::Import(args) => import::run(daemon, &args).await,
         Command::Ls(args) => ls(daemon, &args).await,
         Command::Pull(args) => pull(daemon, &args).await,
         Command::Rm(args) => rm(daemon, &args).await,
@@ -178,15 +182,25 @@ async fn load(daemon: &mut Daemon, args: &Load) -> Result<(), CliError> {
         }
         None => Box::new(io::stdin()),
     };
+    let path = format!("/images/load?quiet={}", args.quiet);
+    upload(daemon, &path, source, args.quiet).await?.iter().try_for_each(|line| print(line))
+}
+
+/// Sends an archive; gives the lines that are the result.
+async fn upload(
+    daemon: &mut Daemon,
+    path: &str,
+    source: Box<dyn Read + Send>,
+    quiet: bool,
+) -> Result<Vec<String>, CliError> {
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
     let reader = tokio::task::spawn_blocking(move || send_chunks(source, &sender));
     let archive = engine::stream("application/x-tar", ReceiverStream::new(receiver)).into_body();
-    let path = format!("/images/load?quiet={}", args.quiet);
-    let mut request = request(Method::POST, &path, archive)?;
+    let mut request = request(Method::POST, path, archive)?;
     let kind = HeaderValue::from_static("application/x-tar");
     request.headers_mut().insert(header::CONTENT_TYPE, kind);
     let loaded = match daemon.send(request).await {
-        Ok(answer) => follow(answer, args.quiet).await,
+        Ok(answer) => follow(answer, quiet).await,
         Err(error) => Err(error),
     };
     // An archive that cannot be read breaks the request off: its own error says more.
@@ -194,7 +208,7 @@ async fn load(daemon: &mut Daemon, args: &Load) -> Result<(), CliError> {
         let read = reader.await.unwrap_or_else(|_| Err(io::Error::other("the reader ended")));
         read.map_err(|source| CliError::failed(format!("cannot read the archive: {source}")))?;
     }
-    loaded?.iter().try_for_each(|line| print(line))
+    loaded
 }
 
 /// Ends when the archive does, or when nobody takes the chunks any more.
@@ -282,25 +296,38 @@ fn style() -> ProgressStyle {
 }
 
 async fn pull(daemon: &mut Daemon, args: &Pull) -> Result<(), CliError> {
-    let mut reference = args.reference.clone();
-    let name = reference.rsplit('/').next().unwrap_or_default();
-    if !name.contains([':', '@']) {
-        if !args.quiet {
-            print_line("Using default tag: latest")?;
-        }
-        reference.push_str(":latest");
+    let reference = tagged(&args.reference);
+    if reference != args.reference && !args.quiet {
+        print_line("Using default tag: latest")?;
     }
-    let path = format!("/images/create?fromImage={}", escaped(&reference));
-    let mut request = request(Method::POST, &path, engine::Body::default())?;
-    if let Some(login) = login(&reference).await? {
-        request.headers_mut().insert(REGISTRY_LOGIN, login);
-    }
-    for line in follow(daemon.send(request).await?, args.quiet).await? {
+    for line in fetch(daemon, &reference, None, args.quiet).await? {
         if line.starts_with("Digest: ") && !args.quiet {
             print_line(line)?;
         }
     }
     print_line(reference)
+}
+
+/// Adds `latest` to a name without tag and digest, which to the API means all tags.
+pub(super) fn tagged(reference: &str) -> String {
+    let name = reference.rsplit('/').next().unwrap_or_default();
+    if name.contains([':', '@']) { reference.to_owned() } else { format!("{reference}:latest") }
+}
+
+/// Pulls with the user's login; gives the lines that are the result.
+pub(super) async fn fetch(
+    daemon: &mut Daemon,
+    reference: &str,
+    platform: Option<&str>,
+    quiet: bool,
+) -> Result<Vec<String>, CliError> {
+    let query = query([("fromImage", Some(reference)), ("platform", platform)]);
+    let path = format!("/images/create?{query}");
+    let mut request = request(Method::POST, &path, engine::Body::default())?;
+    if let Some(login) = login(reference).await? {
+        request.headers_mut().insert(REGISTRY_LOGIN, login);
+    }
+    follow(daemon.send(request).await?, quiet).await
 }
 
 /// Returns the user's login for the image's registry, in the form that docker's API takes.
@@ -479,7 +506,7 @@ async fn prune(daemon: &mut Daemon, args: &Prune) -> Result<(), CliError> {
     if !args.force && !confirmed(&format!("WARNING! This will remove all images {which}."))? {
         return Ok(());
     }
-    let reclaimed = remove_unused(daemon, args.all).await?;
+    let reclaimed = remove_unused(daemon, args.all, ListFilters::default()).await?;
     print_line(format!("Total reclaimed space: {}", human::size(reclaimed)))
 }
 
@@ -491,8 +518,11 @@ struct PruneReport {
 }
 
 /// Gives the bytes that are free now.
-pub(super) async fn remove_unused(daemon: &mut Daemon, all: bool) -> Result<u64, CliError> {
-    let mut wanted = ListFilters::default();
+pub(super) async fn remove_unused(
+    daemon: &mut Daemon,
+    all: bool,
+    mut wanted: ListFilters,
+) -> Result<u64, CliError> {
     wanted.add("dangling", (!all).to_string());
     let pruned: PruneReport = daemon.post(&wanted.of("/images/prune"), &()).await?;
     if !pruned.images_deleted.is_empty() {

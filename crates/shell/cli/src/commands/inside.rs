@@ -1,4 +1,4 @@
-//! `shoal top`, `shoal stats` and `shoal kill`: containers of any node.
+//! `shoal top` and `shoal stats`: containers of any node.
 //!
 //! Owns: their columns. Does not know: where a container runs.
 //! Invariant: several containers are asked at once, so that one that is slow delays no other.
@@ -10,9 +10,9 @@ use engine::object::ContainerSummary;
 use engine::object::stats::ContainerStats;
 use futures::future::join_all;
 use serde::Deserialize;
-use serde_json::{Value as Json, json};
+use serde_json::json;
 
-use super::{Failures, print, print_line};
+use super::{Failures, print};
 use crate::args::ListFormat;
 use crate::client::{Daemon, ListFilters};
 use crate::error::CliError;
@@ -38,16 +38,6 @@ pub(crate) struct Stats {
     pub(crate) format: Option<String>,
     /// Tasks such as web.1, or containers [default: all that run on this node]
     #[arg(value_name = "CONTAINER")]
-    pub(crate) containers: Vec<String>,
-}
-
-#[derive(clap::Args, Debug)]
-pub(crate) struct Kill {
-    /// Signal to send
-    #[arg(short, long, value_name = "SIGNAL", default_value = "KILL")]
-    pub(crate) signal: String,
-    /// Tasks such as web.1, or containers
-    #[arg(value_name = "CONTAINER", required = true)]
     pub(crate) containers: Vec<String>,
 }
 
@@ -148,17 +138,4 @@ fn row(asked: &str, stats: &ContainerStats) -> Row {
         "MemPerc": format!("{share:.2}%"), "NetIO": both(stats.traffic()),
         "BlockIO": both(stats.disk()), "PIDs": stats.pids_stats.current.to_string(),
     }))
-}
-
-pub(super) async fn kill(daemon: &mut Daemon, args: &Kill) -> Result<(), CliError> {
-    let mut failures = Failures::default();
-    for container in &args.containers {
-        let signal = escaped(&args.signal);
-        let path = format!("/containers/{}/kill?signal={signal}", escaped(container));
-        let killed: Result<Json, CliError> = daemon.post(&path, &Json::Null).await;
-        if failures.keep(killed).is_some() {
-            print_line(container)?;
-        }
-    }
-    failures.finish()
 }

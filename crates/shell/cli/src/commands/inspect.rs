@@ -18,11 +18,32 @@ pub(crate) struct Inspect {
     /// Print with a Go template, or `json`
     #[arg(short, long, value_name = "TEMPLATE")]
     pub(crate) format: Option<String>,
+    /// Add the sizes of a container's files
+    #[arg(short, long)]
+    pub(crate) size: bool,
     /// Only look among objects of this kind
     #[arg(long, value_enum, value_name = "KIND")]
     pub(crate) r#type: Option<Kind>,
     #[arg(value_name = "NAME|ID", required = true)]
     pub(crate) names: Vec<String>,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Containers {
+    /// Print with a Go template, or `json`
+    #[arg(short, long, value_name = "TEMPLATE")]
+    format: Option<String>,
+    /// Add the sizes of their files
+    #[arg(short, long)]
+    size: bool,
+    #[arg(value_name = "CONTAINER", required = true)]
+    names: Vec<String>,
+}
+
+impl From<Containers> for Inspect {
+    fn from(Containers { format, size, names }: Containers) -> Self {
+        Self { format, size, r#type: Some(Kind::Container), names }
+    }
 }
 
 /// What can be inspected, in the order in which a name is looked for.
@@ -34,26 +55,34 @@ pub(crate) enum Kind {
     Service,
     Task,
     Node,
+    Volume,
 }
 
-const KINDS: [Kind; 6] =
-    [Kind::Container, Kind::Image, Kind::Network, Kind::Service, Kind::Task, Kind::Node];
+const KINDS: [Kind; 7] = [
+    Kind::Container,
+    Kind::Image,
+    Kind::Network,
+    Kind::Service,
+    Kind::Task,
+    Kind::Node,
+    Kind::Volume,
+];
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliError> {
     let mut failures = Failures::default();
     let mut found = Vec::new();
     for name in &args.names {
-        found.extend(failures.keep(find(daemon, name, args.r#type).await));
+        found.extend(failures.keep(find(daemon, name, args).await));
     }
     let format = InspectFormat { format: args.format.clone(), pretty: false };
     print_inspected(&format, &found)?;
     failures.finish()
 }
 
-async fn find(daemon: &mut Daemon, name: &str, only: Option<Kind>) -> Result<Json, CliError> {
+async fn find(daemon: &mut Daemon, name: &str, args: &Inspect) -> Result<Json, CliError> {
     let missing = CliError::failed(format!("no such object: {name}"));
-    for kind in KINDS.into_iter().filter(|kind| only.is_none_or(|only| only == *kind)) {
-        match show(daemon, kind, name).await {
+    for kind in KINDS.into_iter().filter(|kind| args.r#type.is_none_or(|only| only == *kind)) {
+        match show(daemon, kind, name, args).await {
             // On a worker there are only objects of its own.
             Err(error)
                 if matches!(error.code, Some(ErrorCode::NotFound | ErrorCode::NotAManager)) => {}
@@ -63,10 +92,17 @@ async fn find(daemon: &mut Daemon, name: &str, only: Option<Kind>) -> Result<Jso
     Err(missing)
 }
 
-async fn show(daemon: &mut Daemon, kind: Kind, name: &str) -> Result<Json, CliError> {
+async fn show(
+    daemon: &mut Daemon,
+    kind: Kind,
+    name: &str,
+    args: &Inspect,
+) -> Result<Json, CliError> {
     let name = escaped(name);
     match kind {
-        Kind::Container => daemon.show(&format!("/containers/{name}/json")).await,
+        Kind::Container => {
+            daemon.show(&format!("/containers/{name}/json?size={}", args.size)).await
+        }
         Kind::Image => daemon.show(&format!("/images/{name}/json")).await,
         Kind::Network => daemon.show(&format!("/networks/{name}")).await.map(released::network),
         Kind::Service => {
@@ -74,6 +110,7 @@ async fn show(daemon: &mut Daemon, kind: Kind, name: &str) -> Result<Json, CliEr
             daemon.show(&path).await.map(released::service)
         }
         Kind::Task => daemon.show(&format!("/tasks/{name}")).await,
+        Kind::Volume => daemon.show(&format!("/volumes/{name}")).await,
         Kind::Node => daemon.show(&format!("/nodes/{name}")).await,
     }
 }

@@ -24,6 +24,7 @@ pub(crate) mod node;
 mod pin;
 mod released;
 pub(crate) mod service;
+mod session;
 pub(crate) mod space;
 pub(crate) mod swarm;
 pub(crate) mod system;
@@ -57,15 +58,16 @@ pub(crate) async fn run(build: Build, options: Global, command: Command) -> Resu
         Command::System(System::Prune(args)) => {
             space::prune(&mut client::connect(&host).await?, &args).await
         }
-        Command::Ps(args) => container::ps(&mut client::connect(&host).await?, &args).await,
-        Command::Logs(args) => container::logs(&mut client::connect(&host).await?, &args).await,
+        Command::System(System::Stop) => space::stop(&mut client::connect(&host).await?).await,
+        Command::Container(command) => container::run(&host, command).await,
+        Command::Common(command) => {
+            container::run(&host, container::Command::Common(command)).await
+        }
+        Command::Ps(args) => container::run(&host, container::Command::Ls(args)).await,
+        Command::Import(args) => {
+            image::import::run(&mut client::connect(&host).await?, &args).await
+        }
         Command::Inspect(args) => inspect::run(&mut client::connect(&host).await?, &args).await,
-        Command::Exec(args) => exec::exec(&mut client::connect(&host).await?, &args).await,
-        Command::Attach(args) => exec::attach(&mut client::connect(&host).await?, &args).await,
-        Command::Top(args) => inside::top(&mut client::connect(&host).await?, &args).await,
-        Command::Stats(args) => inside::stats(&mut client::connect(&host).await?, &args).await,
-        Command::Kill(args) => inside::kill(&mut client::connect(&host).await?, &args).await,
-        Command::Cp(args) => copy::run(&mut client::connect(&host).await?, &args).await,
         Command::Explain(args) => explain::run(&mut client::connect(&host).await?, &args).await,
         Command::Events(args) => events::run(&mut client::connect(&host).await?, &args).await,
         Command::Login(args) => login::run(&mut client::connect(&host).await?, args).await,
@@ -108,6 +110,10 @@ fn print(text: &str) -> Result<(), CliError> {
 
 pub(crate) fn print_line(text: impl std::fmt::Display) -> Result<(), CliError> {
     print(&format!("{text}\n"))
+}
+
+fn print_warnings(answer: &engine::object::Created) {
+    answer.warnings.iter().flatten().for_each(|warning| eprintln!("WARNING: {warning}"));
 }
 
 /// `inspect`: a list of objects as JSON, or each through a template.

@@ -6,11 +6,11 @@
 mod spec;
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use clap::Subcommand;
 use engine::escaped;
-use engine::object::{self, Created, EndpointConfig, FixedAddresses, Network, NetworkRequest};
+use engine::object::{self, Created, Network, NetworkRequest};
 use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::json;
@@ -20,6 +20,7 @@ use super::{Failures, asked, confirmed, print_inspected, print_line, released, u
 use crate::args::InspectFormat;
 use crate::args::{Filters, ListFormat, Pruning};
 use crate::client::{Daemon, ListFilters};
+use crate::create::network::Endpoint;
 use crate::error::CliError;
 use crate::output::{List, Row, human, row_of};
 use crate::values::parse_label;
@@ -40,7 +41,7 @@ pub(crate) enum Command {
     Rm(Rm),
     /// Remove all networks that nothing uses
     Prune(Prune),
-    /// Connect a running container of this node to a network
+    /// Connect a container of this node to a network
     Connect(Connect),
     /// Disconnect a container of this node from a network that it was connected to
     Disconnect(Disconnect),
@@ -158,18 +159,8 @@ pub(crate) struct Prune {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Connect {
-    /// IPv4 address, such as 172.30.100.104
-    #[arg(long, value_name = "ADDRESS")]
-    pub(crate) ip: Option<Ipv4Addr>,
-    /// IPv6 address, such as 2001:db8::33
-    #[arg(long, value_name = "ADDRESS")]
-    pub(crate) ip6: Option<Ipv6Addr>,
-    /// Further name of the container on the network
-    #[arg(long, value_name = "NAME")]
-    pub(crate) alias: Vec<String>,
-    /// Not supported: containers of one network know each other by name
-    #[arg(long, value_name = "CONTAINER")]
-    pub(crate) link: Vec<String>,
+    #[command(flatten)]
+    pub(crate) endpoint: Endpoint,
     #[arg(value_name = "NETWORK")]
     pub(crate) network: String,
     #[arg(value_name = "CONTAINER")]
@@ -297,22 +288,7 @@ async fn remove(daemon: &mut Daemon, name: &str) -> Result<bool, CliError> {
 }
 
 async fn connect(daemon: &mut Daemon, args: &Connect) -> Result<(), CliError> {
-    if !args.link.is_empty() {
-        let message = "links are not supported: containers of one network know each other by name";
-        return Err(CliError::usage("--link", message).hint("give another name with --alias"));
-    }
-    let text = |address: Option<String>| address.unwrap_or_default();
-    let request = object::Connect {
-        container: args.container.clone(),
-        endpoint_config: EndpointConfig {
-            ipam_config: FixedAddresses {
-                ipv4_address: text(args.ip.map(|ip| ip.to_string())),
-                ipv6_address: text(args.ip6.map(|ip| ip.to_string())),
-            },
-            aliases: args.alias.clone(),
-            ..EndpointConfig::default()
-        },
-    };
+    let request = json!({ "Container": args.container, "EndpointConfig": args.endpoint.config() });
     daemon.post(&format!("/networks/{}/connect", escaped(&args.network)), &request).await
 }
 
@@ -335,7 +311,7 @@ async fn prune(daemon: &mut Daemon, args: &Prune) -> Result<(), CliError> {
             other => return Err(unknown_filter(other, "label, label!")),
         }
     }
-    let warning = "WARNING! This will remove all networks that no service or task uses.";
+    let warning = "WARNING! This will remove all networks that no service or container uses.";
     if !args.pruning.is_forced() && !confirmed(warning)? {
         return Ok(());
     }

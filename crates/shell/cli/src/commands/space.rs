@@ -1,4 +1,4 @@
-//! `shoal system df` and `prune`.
+//! `shoal system df`, `prune` and `stop`.
 //!
 //! Owns: what counts as used. Does not know: where anything is kept.
 //! Invariant: nothing is removed before a person, or `--force`, has said yes.
@@ -7,12 +7,13 @@ use std::collections::BTreeSet;
 
 use clap::Subcommand;
 use engine::object::{ContainerSummary, ImageSummary};
+use http::Method;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{confirmed, image, network, print_line};
+use super::{confirmed, container, image, network, print_line, volume};
 use crate::args::ListFormat;
-use crate::client::Daemon;
+use crate::client::{Daemon, ListFilters};
 use crate::error::CliError;
 use crate::output::{List, Row, human, row_of};
 
@@ -33,12 +34,29 @@ pub(crate) struct Prune {
     pub(crate) force: bool,
 }
 
+#[derive(clap::Args, Debug)]
+pub(crate) struct SystemPrune {
+    #[command(flatten)]
+    common: Prune,
+    /// Only remove what matches: label, label! or until
+    #[arg(long, value_name = "KEY=VALUE", value_parser = crate::values::parse_filter)]
+    filter: Vec<(String, String)>,
+    /// Anonymous volumes that no container uses too
+    #[arg(long)]
+    volumes: bool,
+}
+
 #[derive(Subcommand, Debug)]
 pub(crate) enum System {
     /// Show how much disk space is used
     Df(Df),
-    /// Remove images and networks that nothing uses
-    Prune(Prune),
+    /// Remove stopped containers, and images and networks that nothing uses
+    Prune(SystemPrune),
+    /// Stop all standalone containers in order, before the machine goes down
+    ///
+    /// A container is stopped before those that it needs. Restart policies stay in force: they
+    /// start the containers again after the boot.
+    Stop,
     /// Connect standard input and output to the daemon's socket (for -H ssh://)
     #[command(hide = true)]
     DialStdio,
@@ -100,17 +118,38 @@ fn images(usage: &Usage) -> Row {
     }))
 }
 
-pub(super) async fn prune(daemon: &mut Daemon, args: &Prune) -> Result<(), CliError> {
-    let images = if args.all { "that no container uses" } else { "without a name" };
+pub(super) async fn stop(daemon: &mut Daemon) -> Result<(), CliError> {
+    daemon.act(Method::POST, "/shoal/containers/stop").await
+}
+
+pub(super) async fn prune(daemon: &mut Daemon, args: &SystemPrune) -> Result<(), CliError> {
+    let mut wanted = ListFilters::default();
+    for (key, value) in &args.filter {
+        if args.volumes && key == "until" {
+            return Err(CliError::usage("--filter", "until cannot be combined with --volumes"));
+        }
+        wanted.add(key, value);
+    }
+    let images = if args.common.all { "that no container uses" } else { "without a name" };
+    let volumes = if args.volumes { " and anonymous volumes" } else { "" };
     let warning = format!(
-        "WARNING! This will remove all networks that no service or task uses, and all images \
-         {images}."
+        "WARNING! This will remove all stopped containers, all networks{volumes} that no service \
+         or container uses, and all images {images}."
     );
-    if !args.force && !confirmed(&warning)? {
+    if !args.common.force && !confirmed(&warning)? {
         return Ok(());
     }
-    network::remove_unused(daemon, &crate::client::ListFilters::default()).await?;
-    let reclaimed = image::remove_unused(daemon, args.all).await?;
+    // Containers first: they hold the rest.
+    let mut reclaimed = match container::prune::remove_stopped(daemon, &wanted).await {
+        // A daemon of an earlier release has no standalone containers.
+        Err(error) if error.code == Some(types::ErrorCode::Unimplemented) => 0,
+        removed => removed?,
+    };
+    network::remove_unused(daemon, &wanted).await?;
+    if args.volumes {
+        reclaimed += volume::remove_unused(daemon, &wanted).await?;
+    }
+    reclaimed += image::remove_unused(daemon, args.common.all, wanted).await?;
     print_line(format!("Total reclaimed space: {}", human::size(reclaimed)))
 }
 

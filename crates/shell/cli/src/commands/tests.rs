@@ -65,6 +65,7 @@ impl Fake {
             (_, path) if path.starts_with("/services") => seen.services(path, body),
             (_, path) if path.starts_with("/networks") => {
                 seen.asked.push(asked);
+                seen.updates.extend(path.ends_with("/connect").then_some(body));
                 networks(head.method.as_str(), path)
             }
             ("GET", "/tasks") => Ok(engine::json(&json!([]))),
@@ -248,12 +249,13 @@ async fn networks_are_found_and_then_removed_by_their_id() {
 #[tokio::test]
 async fn containers_are_connected_and_disconnected_as_the_flags_say() {
     let stage = Stage::set();
-    let line = "network connect --ip 10.0.0.7 --alias db --alias store lan web.1.x";
+    let line = "network connect --ip 10.0.0.7 --alias db --alias store --link a:b lan web.1.x";
     stage.run(line).await.unwrap();
     stage.run("network disconnect -f lan web.1.x").await.unwrap();
-    let error = stage.run("network connect --link other lan web.1.x").await.unwrap_err();
-    assert!(error.message.starts_with("--link: links are not supported"), "{error}");
-    assert_eq!(error.exit, Exit::Usage);
+    let endpoint = json!({
+        "IPAMConfig": { "IPv4Address": "10.0.0.7" }, "Aliases": ["db", "store"], "Links": ["a:b"],
+    });
+    assert_eq!(stage.fake.0.lock().unwrap().updates[0]["EndpointConfig"], endpoint);
     assert_eq!(stage.asked(), ["POST /networks/lan/connect", "POST /networks/lan/disconnect"]);
 }
 

@@ -193,10 +193,19 @@ async fn prune(daemon: &mut Daemon, args: &Prune) -> Result<(), CliError> {
     if args.all {
         wanted.add("all", "true");
     }
+    let reclaimed = remove_unused(daemon, &wanted).await?;
+    print_line(format!("\nTotal reclaimed space: {}", human::size(reclaimed)))
+}
+
+/// Returns the bytes that are free now.
+pub(super) async fn remove_unused(
+    daemon: &mut Daemon,
+    wanted: &ListFilters,
+) -> Result<u64, CliError> {
     let pruned = daemon.post::<PruneReport>(&wanted.of("/volumes/prune"), &()).await?;
     if !pruned.volumes_deleted.is_empty() {
         print_line("Deleted Volumes:")?;
     }
     pruned.volumes_deleted.iter().try_for_each(print_line)?;
-    print_line(format!("\nTotal reclaimed space: {}", human::size(pruned.space_reclaimed)))
+    Ok(pruned.space_reclaimed)
 }

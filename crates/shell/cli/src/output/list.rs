@@ -42,11 +42,17 @@ impl List {
         rows: &[Row],
         out: &mut dyn Write,
     ) -> Result<(), CliError> {
-        out.write_all(self.text(format, rows)?.as_bytes())?;
+        out.write_all(self.text(format, rows, &Row::new())?.as_bytes())?;
         Ok(())
     }
 
-    fn text(&self, format: &ListFormat, rows: &[Row]) -> Result<String, CliError> {
+    /// The list as text; `heads` are those of fields that only this format has.
+    pub(crate) fn text(
+        &self,
+        format: &ListFormat,
+        rows: &[Row],
+        heads: &Row,
+    ) -> Result<String, CliError> {
         if format.quiet && format.format.is_none() {
             return Ok(rows.iter().map(|row| format!("{}\n", plain(row.get(self.id)))).collect());
         }
@@ -55,8 +61,10 @@ impl List {
             return Ok(rows.iter().map(|row| format!("{}\n", sorted(row))).collect());
         }
         match asked.strip_prefix("table") {
-            Some("") => self.table_text(self.table, rows),
-            Some(rest) if rest.starts_with([' ', '\t']) => self.table_text(rest.trim(), rows),
+            Some("") => self.table_text(self.table, rows, heads),
+            Some(rest) if rest.starts_with([' ', '\t']) => {
+                self.table_text(rest.trim(), rows, heads)
+            }
             _ => {
                 let template = Template::parse(asked)?;
                 let lines: Result<Vec<String>, CliError> =
@@ -66,9 +74,10 @@ impl List {
         }
     }
 
-    fn table_text(&self, template: &str, rows: &[Row]) -> Result<String, CliError> {
+    fn table_text(&self, template: &str, rows: &[Row], heads: &Row) -> Result<String, CliError> {
         let template = Template::parse(template)?;
-        let mut lines = vec![template.render(&Json::Object(self.head()))?];
+        let head = self.head().into_iter().chain(heads.clone()).collect();
+        let mut lines = vec![template.render(&Json::Object(head))?];
         for row in rows {
             lines.push(template.render(&Json::Object(row.clone()))?.replace('\n', " "));
         }
@@ -129,9 +138,9 @@ mod tests {
             ),
         ] {
             let format = ListFormat { format: format.map(str::to_owned), quiet };
-            assert_eq!(LIST.text(&format, &rows).unwrap(), expected, "{format:?}");
+            assert_eq!(LIST.text(&format, &rows, &Row::new()).unwrap(), expected, "{format:?}");
         }
         let empty = ListFormat { format: None, quiet: false };
-        assert_eq!(LIST.text(&empty, &[]).unwrap(), "ID        NAME\n");
+        assert_eq!(LIST.text(&empty, &[], &Row::new()).unwrap(), "ID        NAME\n");
     }
 }

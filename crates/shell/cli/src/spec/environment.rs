@@ -4,6 +4,8 @@
 //! Does not know: specs.
 //! Invariant: no name stands twice in what comes out; the later one wins.
 
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 
 use crate::error::CliError;
@@ -33,17 +35,27 @@ pub(crate) fn resolve(entry: &str) -> Option<String> {
 
 /// The variables in the file `path`.
 pub(crate) fn read(path: &Path) -> Result<Vec<String>, CliError> {
-    let wrong = |message: String| CliError::usage("--env-file", message);
-    let size = std::fs::metadata(path).map(|metadata| metadata.len()).unwrap_or(0);
-    if size > FILE_BYTES_MAX {
+    Ok(read_entries("--env-file", path)?.iter().filter_map(|entry| resolve(entry)).collect())
+}
+
+/// The lines `NAME=VALUE` and `NAME` of the file that `option` names.
+pub(crate) fn read_entries(option: &str, path: &Path) -> Result<Vec<String>, CliError> {
+    parse(&read_text(option, path)?).map_err(|(line, message)| {
+        CliError::usage(option, format!("{} line {line}: {message}", path.display()))
+    })
+}
+
+/// The text of a small file or pipe, in any encoding that editors save.
+pub(crate) fn read_text(option: &str, path: &Path) -> Result<String, CliError> {
+    let wrong = |message: String| CliError::usage(option, message);
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|source| wrong(format!("cannot read {}: {source}", path.display())))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(wrong(format!("{} is larger than 1 MiB", path.display())));
     }
-    let bytes = std::fs::read(path)
-        .map_err(|source| wrong(format!("cannot read {}: {source}", path.display())))?;
-    let text = base::decode_text(&bytes)
-        .map_err(|source| wrong(format!("{} {source}", path.display())))?;
-    parse(&text)
-        .map_err(|(line, message)| wrong(format!("{} line {line}: {message}", path.display())))
+    base::decode_text(&bytes).map_err(|source| wrong(format!("{} {source}", path.display())))
 }
 
 fn parse(text: &str) -> Result<Vec<String>, (usize, String)> {
@@ -60,7 +72,7 @@ fn parse(text: &str) -> Result<Vec<String>, (usize, String)> {
         if name.contains(char::is_whitespace) {
             return Err((index + 1, format!("variable `{name}` contains whitespaces")));
         }
-        found.extend(resolve(line));
+        found.push(line.to_owned());
     }
     Ok(found)
 }
@@ -82,7 +94,9 @@ mod tests {
     #[test]
     fn files() {
         let text = "# c\n\nA=1\n  B=x y \nNO_SUCH_VARIABLE_HERE\n";
-        assert_eq!(parse(text).unwrap(), ["A=1", "B=x y "]);
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        assert_eq!(read(file.path()).unwrap(), ["A=1", "B=x y "]);
         assert_eq!(parse("A=1\n=x").unwrap_err().0, 2);
         assert_eq!(parse("A B=1").unwrap_err().0, 1);
     }

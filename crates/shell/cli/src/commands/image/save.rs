@@ -15,16 +15,25 @@ use crate::commands::image::Save;
 use crate::error::CliError;
 
 pub(super) async fn run(daemon: &mut Daemon, args: &Save) -> Result<(), CliError> {
-    if args.output.is_none() && io::stdout().is_terminal() {
-        let message = "cowardly refusing to save to a terminal: name a file or redirect";
-        return Err(CliError::usage("--output", message));
-    }
     let names: Vec<String> =
         args.images.iter().map(|name| format!("names={}", escaped(name))).collect();
     let path = format!("/images/get?{}", names.join("&"));
-    let answer = daemon.send(request(Method::GET, &path, Body::default())?).await?;
+    download(daemon, &path, args.output.as_deref()).await
+}
+
+/// Writes the archive at `path` to a file, or to the standard output.
+pub(crate) async fn download(
+    daemon: &mut Daemon,
+    path: &str,
+    output: Option<&Path>,
+) -> Result<(), CliError> {
+    if output.is_none() && io::stdout().is_terminal() {
+        let message = "cowardly refusing to save to a terminal: name a file or redirect";
+        return Err(CliError::usage("--output", message));
+    }
+    let answer = daemon.send(request(Method::GET, path, Body::default())?).await?;
     let mut body = answer.into_body();
-    let Some(file) = &args.output else {
+    let Some(file) = output else {
         return copy(&mut body, &mut io::stdout().lock(), Path::new("standard output")).await;
     };
     // A device or a pipe is written to; nothing could take its place.

@@ -1,0 +1,181 @@
+//! `shoal start` and `shoal attach`, and a container in the foreground.
+//!
+//! Owns: the order of attach, wait and start. Does not know: terminals.
+//! Invariant: attach and wait are in place before the start, so that neither the first output nor
+//! the exit code of a container that removes itself is lost.
+
+use std::time::Duration;
+
+use engine::{Body, HijackedStream, escaped};
+use http::Method;
+use nix::sys::signal::Signal;
+use serde_json::Value as Json;
+
+use super::control::{ExitStatus, in_order};
+use super::path_of;
+use crate::client::{Daemon, read, request};
+use crate::commands::session::{ALL_SIGNALS, ENDING_SIGNALS, Session, check_terminal, ended_with};
+use crate::create::Streams;
+use crate::detach_keys::DetachKeys;
+use crate::error::CliError;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Start {
+    /// Show the container's output, send it signals, and end with its exit code
+    #[arg(short, long)]
+    attach: bool,
+    /// The same, and pass the standard input on
+    #[arg(short, long)]
+    interactive: bool,
+    /// Keys in a row that leave the program running
+    #[arg(long, value_name = "KEYS", default_value = DetachKeys::DEFAULT)]
+    detach_keys: DetachKeys,
+    #[arg(value_name = "CONTAINER", required = true)]
+    containers: Vec<String>,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Attach {
+    /// Keys in a row that leave the program running
+    #[arg(long, value_name = "KEYS", default_value = DetachKeys::DEFAULT)]
+    detach_keys: DetachKeys,
+    /// Do not pass the standard input on
+    #[arg(long)]
+    no_stdin: bool,
+    /// Send signals to the program, such as that of ctrl-c
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_value_t = true, default_missing_value = "true")]
+    #[arg(action = clap::ArgAction::Set)]
+    sig_proxy: bool,
+    /// A task such as web.1, a service with one task, or a container
+    #[arg(value_name = "CONTAINER")]
+    container: String,
+}
+
+pub(super) async fn start(daemon: &mut Daemon, args: &Start) -> Result<(), CliError> {
+    if !args.attach && !args.interactive {
+        return in_order(daemon, &args.containers, "start").await;
+    }
+    let [name] = args.containers.as_slice() else {
+        return Err(CliError::failed("--attach: only one container can be attached to"));
+    };
+    let details = daemon.show(&format!("{}/json", path_of(name))).await?;
+    let path = path_of(details["Id"].as_str().unwrap_or(name));
+    let mut foreground = Foreground::of(&path, &details, &args.detach_keys);
+    foreground.streams.stdin &= args.interactive;
+    ended_with(foreground.start(daemon).await?)
+}
+
+pub(super) async fn attach(daemon: &mut Daemon, args: &Attach) -> Result<(), CliError> {
+    let path = path_of(&args.container);
+    let details = daemon.show(&format!("{path}/json")).await?;
+    if details["Config"]["Labels"]["com.docker.swarm.task.id"].is_string() {
+        return attach_to_task(daemon, &path, args).await;
+    }
+    let status = details["State"]["Status"].as_str().unwrap_or_default();
+    if status != "running" {
+        let name = &args.container;
+        return Err(CliError::failed(format!("cannot attach to {name}: its state is {status}")));
+    }
+    let path = path_of(details["Id"].as_str().unwrap_or(&args.container));
+    let mut foreground = Foreground::of(&path, &details, &args.detach_keys);
+    foreground.streams.stdin &= !args.no_stdin;
+    if !args.sig_proxy {
+        foreground.signals = &[];
+    }
+    check_terminal(foreground.streams)?;
+    let exit = begin_wait(daemon, &path, "not-running").await?;
+    let (_, taken) = join(daemon, &path, foreground.streams, foreground.keys).await?;
+    ended_with(foreground.session().run(daemon, taken, exit).await?)
+}
+
+/// A task may be on another node, and its container stays after its end.
+async fn attach_to_task(daemon: &mut Daemon, path: &str, args: &Attach) -> Result<(), CliError> {
+    let mut streams = Streams { stdin: !args.no_stdin, stdout: true, stderr: true, tty: false };
+    let (kind, taken) = join(daemon, path, streams, &args.detach_keys).await?;
+    streams.tty = kind.ends_with("raw-stream");
+    let signals = if args.sig_proxy && !streams.tty { ENDING_SIGNALS } else { &[] };
+    let session = Session::new(path, streams, &args.detach_keys, signals);
+    session.run(daemon, taken, async { Ok(0) }).await?;
+    let state = &daemon.show(&format!("{path}/json")).await?["State"];
+    let code = state["ExitCode"].as_i64().filter(|_| state["Running"] != true).unwrap_or(0);
+    ended_with(i32::try_from(code).unwrap_or(1))
+}
+
+/// A standalone container whose streams and exit code are this command's.
+pub(super) struct Foreground<'a> {
+    pub(super) path: &'a str,
+    pub(super) streams: Streams,
+    pub(super) keys: &'a DetachKeys,
+    pub(super) signals: &'static [Signal],
+    pub(super) auto_remove: bool,
+}
+
+impl<'a> Foreground<'a> {
+    fn of(path: &'a str, details: &Json, keys: &'a DetachKeys) -> Self {
+        let config = &details["Config"];
+        let (stdin, tty) = (config["OpenStdin"] == true, config["Tty"] == true);
+        Self {
+            path,
+            streams: Streams { stdin, stdout: true, stderr: true, tty },
+            keys,
+            signals: if tty { &[] } else { ALL_SIGNALS },
+            auto_remove: details["HostConfig"]["AutoRemove"] == true,
+        }
+    }
+
+    fn session(&self) -> Session<'a> {
+        Session::new(self.path, self.streams, self.keys, self.signals)
+    }
+
+    /// Starts the container and returns its exit code, or 0 when the user detaches.
+    pub(super) async fn start(&self, daemon: &mut Daemon) -> Result<i32, CliError> {
+        let (_, taken) = join(daemon, self.path, self.streams, self.keys).await?;
+        let condition = if self.auto_remove { "removed" } else { "next-exit" };
+        let exit = begin_wait(daemon, self.path, condition).await?;
+        // Signals that come during the start are kept for the program.
+        let session = self.session();
+        if let Err(error) = daemon.act(Method::POST, &format!("{}/start", self.path)).await {
+            if self.auto_remove {
+                // The next command may want the name.
+                drop(tokio::time::timeout(REMOVAL_MAX, exit).await);
+            }
+            return Err(error);
+        }
+        session.run(daemon, taken, exit).await
+    }
+}
+
+async fn join(
+    daemon: &mut Daemon,
+    path: &str,
+    streams: Streams,
+    keys: &DetachKeys,
+) -> Result<(String, HijackedStream), CliError> {
+    let (Streams { stdin, stdout, stderr, .. }, keys) = (streams, escaped(keys.text()));
+    let query = format!("stream=1&stdin={stdin}&stdout={stdout}&stderr={stderr}&detachKeys={keys}");
+    daemon.take_over(&format!("{path}/attach?{query}"), &()).await
+}
+
+/// Returns once the daemon has begun to wait, which the head of its answer says.
+async fn begin_wait(
+    daemon: &Daemon,
+    path: &str,
+    condition: &str,
+) -> Result<impl Future<Output = Result<i32, CliError>> + use<>, CliError> {
+    let mut waiter = daemon.another().await?;
+    let path = format!("{path}/wait?condition={condition}");
+    let answer = waiter.send(request(Method::POST, &path, Body::default())?).await?;
+    Ok(async move {
+        let status: Option<ExitStatus> = read(answer).await?;
+        drop(waiter);
+        let status = status.ok_or_else(|| CliError::lost("the daemon gave no exit code"))?;
+        match status.error["Message"].as_str() {
+            None | Some("") => Ok(status.status_code),
+            Some(message) => Err(CliError::failed(message)),
+        }
+    })
+}
+
+/// Removing a container that never ran takes milliseconds.
+const REMOVAL_MAX: Duration = Duration::from_secs(10);

@@ -1,0 +1,177 @@
+//! Commands that change the state of containers: `stop`, `kill`, `rm`, `update` and their like.
+//!
+//! Owns: their options and requests. Does not know: streams.
+//! Invariant: a name is printed once the daemon has done what was asked, in the order given.
+
+use engine::escaped;
+use engine::object::Created;
+use futures::StreamExt;
+use http::Method;
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+
+use super::path_of;
+use crate::client::{Daemon, query};
+use crate::commands::{Failures, print_line, print_warnings};
+use crate::create::merged;
+use crate::create::resources::Resources;
+use crate::error::CliError;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Names {
+    #[arg(value_name = "CONTAINER", required = true)]
+    pub(super) containers: Vec<String>,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Stop {
+    /// Signal to send [default: the container's stop signal]
+    #[arg(short, long, value_name = "SIGNAL")]
+    signal: Option<String>,
+    /// Time until the container is killed; -1 for no limit [default: its stop timeout]
+    #[arg(short, long, alias = "time", value_name = "SECONDS")]
+    timeout: Option<i64>,
+    #[arg(value_name = "CONTAINER", required = true)]
+    containers: Vec<String>,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Kill {
+    /// Signal to send
+    #[arg(short, long, value_name = "SIGNAL", default_value = "KILL")]
+    signal: String,
+    /// Tasks such as web.1, or containers
+    #[arg(value_name = "CONTAINER", required = true)]
+    containers: Vec<String>,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Rename {
+    #[arg(value_name = "CONTAINER")]
+    container: String,
+    #[arg(value_name = "NEW_NAME")]
+    name: String,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Update {
+    #[arg(value_name = "CONTAINER", required = true)]
+    containers: Vec<String>,
+    #[command(flatten)]
+    resources: Resources,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Rm {
+    /// Kill containers that run, and accept that one does not exist
+    #[arg(short, long)]
+    force: bool,
+    /// Remove the link /CONTAINER/ALIAS instead
+    #[arg(short, long)]
+    link: bool,
+    /// Remove their anonymous volumes too
+    #[arg(short, long)]
+    volumes: bool,
+    #[arg(value_name = "CONTAINER", required = true)]
+    containers: Vec<String>,
+}
+
+/// The answer to `wait`.
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct ExitStatus {
+    pub(super) status_code: i32,
+    pub(super) error: Json,
+}
+
+/// One after the other: a container may need the one before it.
+pub(super) async fn in_order(
+    daemon: &mut Daemon,
+    names: &[String],
+    action: &str,
+) -> Result<(), CliError> {
+    let mut failures = Failures::default();
+    for name in names {
+        let done = daemon.act(Method::POST, &format!("{}/{action}", path_of(name))).await;
+        failures.keep(done.and_then(|()| print_line(name)));
+    }
+    failures.finish()
+}
+
+/// Side by side, so that grace periods do not add up.
+async fn at_once(
+    daemon: &mut Daemon,
+    names: &[String],
+    method: Method,
+    path: impl Fn(&str) -> String,
+) -> Failures {
+    let ask =
+        async |name: &String| Some(daemon.beside().await?.act(method.clone(), &path(name)).await);
+    let answers = futures::stream::iter(names).map(&ask).buffered(AT_ONCE_MAX);
+    let answers: Vec<_> = answers.collect().await;
+    let mut failures = Failures::default();
+    for (name, answer) in names.iter().zip(answers) {
+        let done = match answer {
+            Some(done) => done,
+            None => daemon.act(method.clone(), &path(name)).await,
+        };
+        failures.keep(done.and_then(|()| print_line(name)));
+    }
+    failures
+}
+
+/// `action` is `stop` or `restart`.
+pub(super) async fn stop(daemon: &mut Daemon, action: &str, args: &Stop) -> Result<(), CliError> {
+    let timeout = args.timeout.map(|seconds| seconds.to_string());
+    let query = query([("signal", args.signal.as_deref()), ("t", timeout.as_deref())]);
+    if action == "restart" {
+        return in_order(daemon, &args.containers, &format!("restart?{query}")).await;
+    }
+    let path = |name: &str| format!("{}/stop?{query}", path_of(name));
+    at_once(daemon, &args.containers, Method::POST, path).await.finish()
+}
+
+pub(super) async fn kill(daemon: &mut Daemon, args: &Kill) -> Result<(), CliError> {
+    in_order(daemon, &args.containers, &format!("kill?signal={}", escaped(&args.signal))).await
+}
+
+pub(super) async fn rm(daemon: &mut Daemon, args: &Rm) -> Result<(), CliError> {
+    let Rm { force, link, volumes, containers } = args;
+    let path = |name: &str| format!("{}?force={force}&link={link}&v={volumes}", path_of(name));
+    let mut failures = at_once(daemon, containers, Method::DELETE, path).await;
+    let missing = failures.0.extract_if(.., |error| *force && error.is_not_found());
+    missing.for_each(|error| error.print());
+    failures.finish()
+}
+
+pub(super) async fn wait(daemon: &mut Daemon, args: &Names) -> Result<(), CliError> {
+    let mut failures = Failures::default();
+    for name in &args.containers {
+        let ended = daemon.post::<ExitStatus>(&format!("{}/wait", path_of(name)), &()).await;
+        if let Some(ended) = failures.keep(ended) {
+            print_line(ended.status_code)?;
+        }
+    }
+    failures.finish()
+}
+
+pub(super) async fn rename(daemon: &mut Daemon, args: &Rename) -> Result<(), CliError> {
+    let path = format!("{}/rename?name={}", path_of(&args.container), escaped(&args.name));
+    daemon.act(Method::POST, &path).await
+}
+
+pub(super) async fn update(daemon: &mut Daemon, args: &Update) -> Result<(), CliError> {
+    let body = merged([json!(args.resources)]);
+    if body == json!({}) {
+        return Err(CliError::failed("nothing to change").hint("see `shoal update --help`"));
+    }
+    let mut failures = Failures::default();
+    for name in &args.containers {
+        let updated = daemon.post::<Created>(&format!("{}/update", path_of(name)), &body).await;
+        failures.keep(updated.inspect(print_warnings).and_then(|_| print_line(name)));
+    }
+    failures.finish()
+}
+
+/// Connections at a time.
+const AT_ONCE_MAX: usize = 50;

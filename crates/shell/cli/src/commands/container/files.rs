@@ -1,0 +1,74 @@
+//! `shoal diff`, `export` and `commit`: the file system of a container as a whole.
+//!
+//! Owns: their options and requests. Does not know: layers.
+//! Invariant: an archive is never written to a terminal.
+
+use std::path::PathBuf;
+
+use engine::object::Created;
+use serde::Deserialize;
+
+use super::path_of;
+use crate::client::{Daemon, query};
+use crate::commands::image::import::NewImage;
+use crate::commands::image::save::download;
+use crate::commands::print_line;
+use crate::error::CliError;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Diff {
+    #[arg(value_name = "CONTAINER")]
+    container: String,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Export {
+    /// File to write instead of standard output
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    #[arg(value_name = "CONTAINER")]
+    container: String,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Commit {
+    /// Author of the image
+    #[arg(short, long, value_name = "NAME")]
+    author: Option<String>,
+    /// Do not pause the container while its files are read
+    #[arg(long)]
+    no_pause: bool,
+    // Docker's earlier spelling.
+    #[arg(short, long, hide = true, num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true", conflicts_with = "no_pause")]
+    pause: Option<bool>,
+    #[arg(value_name = "CONTAINER")]
+    container: String,
+    #[command(flatten)]
+    image: NewImage,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Change {
+    path: String,
+    kind: usize,
+}
+
+pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliError> {
+    let changes: Vec<Change> = daemon.get(&format!("{}/changes", path_of(&args.container))).await?;
+    changes.iter().try_for_each(|Change { path, kind }| {
+        print_line(format!("{} {path}", ["C", "A", "D"].get(*kind).unwrap_or(&"?")))
+    })
+}
+
+pub(super) async fn export(daemon: &mut Daemon, args: &Export) -> Result<(), CliError> {
+    download(daemon, &format!("{}/export", path_of(&args.container)), args.output.as_deref()).await
+}
+
+pub(super) async fn commit(daemon: &mut Daemon, args: &Commit) -> Result<(), CliError> {
+    let pause = args.pause.unwrap_or(!args.no_pause);
+    let own = query([("container", Some(&*args.container)), ("author", args.author.as_deref())]);
+    let path = format!("/commit?pause={pause}&{own}&{}", args.image.query("comment")?);
+    print_line(daemon.post::<Created>(&path, &()).await?.id)
+}

@@ -1,0 +1,196 @@
+//! `shoal ps`: the containers of one node.
+//!
+//! Owns: their columns. Does not know: filters; the daemon checks and applies them.
+//! Invariant: sizes, which cost a walk of each layer, are asked for only when they are shown.
+
+use base::Timestamp;
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+use types::Labels;
+
+use super::port::{self, ListedPort};
+use crate::args::{Filters, ListFormat};
+use crate::client::Daemon;
+use crate::commands::{now, print, wanted};
+use crate::error::CliError;
+use crate::output::{List, Row, human, row_of};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Ps {
+    /// Containers that have ended too
+    #[arg(short, long)]
+    pub(crate) all: bool,
+    /// Only so many of the newest, ended ones too
+    #[arg(short = 'n', long, value_name = "N")]
+    pub(crate) last: Option<u32>,
+    /// Only the newest, even if it has ended
+    #[arg(short, long)]
+    pub(crate) latest: bool,
+    /// Show the sizes of their writable layers
+    #[arg(short, long)]
+    pub(crate) size: bool,
+    #[command(flatten)]
+    pub(crate) filters: Filters,
+    #[command(flatten)]
+    pub(crate) format: ListFormat,
+    /// Print IDs, images and commands in full
+    #[arg(long)]
+    pub(crate) no_trunc: bool,
+}
+
+const CONTAINERS: List = List {
+    table: "{{.ID}}\t{{.Image}}\t{{.Command}}\t{{.RunningFor}}\t{{.Status}}\t{{.Ports}}\t\
+            {{.Names}}",
+    heads: &[
+        ("ID", "CONTAINER ID"),
+        ("Image", "IMAGE"),
+        ("Command", "COMMAND"),
+        ("RunningFor", "CREATED"),
+        ("CreatedAt", "CREATED AT"),
+        ("Status", "STATUS"),
+        ("State", "STATE"),
+        ("Ports", "PORTS"),
+        ("Names", "NAMES"),
+        ("Labels", "LABELS"),
+        ("Size", "SIZE"),
+        ("Mounts", "MOUNTS"),
+        ("LocalVolumes", "LOCAL VOLUMES"),
+        ("Networks", "NETWORKS"),
+        ("Platform", "PLATFORM"),
+        ("HealthStatus", "HEALTH STATUS"),
+    ],
+    id: "ID",
+};
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct Listed {
+    id: String,
+    names: Vec<String>,
+    image: String,
+    image_manifest_descriptor: Json,
+    command: String,
+    created: u64,
+    ports: Vec<ListedPort>,
+    labels: Labels,
+    state: String,
+    status: String,
+    size_rw: u64,
+    size_root_fs: u64,
+    network_settings: Json,
+    mounts: Vec<ListedMount>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct ListedMount {
+    name: String,
+    source: String,
+    driver: String,
+}
+
+pub(super) async fn ps(daemon: &mut Daemon, args: &Ps) -> Result<(), CliError> {
+    let mut format = args.format.clone();
+    if args.size && !format.quiet && matches!(format.format.as_deref(), None | Some("table")) {
+        format.format = Some(format!("table {}\t{{{{.Size}}}}", CONTAINERS.table));
+    }
+    let size = args.size || format.format.as_ref().is_some_and(|text| text.contains(".Size"));
+    let limit = args.last.unwrap_or(args.latest.into());
+    let path = format!("/containers/json?all={}&limit={limit}&size={size}", args.all);
+    let containers: Vec<Listed> = daemon.list(&path, &wanted(&args.filters)).await?;
+    let now = now();
+    let mut rows: Vec<Row> = containers.iter().map(|one| row(one, args.no_trunc, now)).collect();
+    let mut heads = Row::new();
+    for (field, key) in format.format.as_mut().map(label_fields).unwrap_or_default() {
+        for (row, container) in rows.iter_mut().zip(&containers) {
+            row.insert(field.clone(), container.labels.get(&key).map_or("", |text| text).into());
+        }
+        let head = key.rsplit('.').next().unwrap_or_default().replace(['-', '_'], " ");
+        heads.insert(field, head.into());
+    }
+    print(&CONTAINERS.text(&format, &rows, &heads)?)
+}
+
+/// Replaces each `.Label "KEY"` by a field, since rows have no methods. Returns fields and keys.
+fn label_fields(template: &mut String) -> Vec<(String, String)> {
+    let mut fields = Vec::new();
+    while let Some((before, rest)) = template.split_once(".Label \"")
+        && let Some((key, after)) = rest.split_once('"')
+    {
+        let field = format!("Label{}", fields.len());
+        let replaced = format!("{before}.{field}{after}");
+        fields.push((field, key.to_owned()));
+        *template = replaced;
+    }
+    fields
+}
+
+fn row(container: &Listed, in_full: bool, now: Timestamp) -> Row {
+    let fitted = |text: &str, width| if in_full { text.to_owned() } else { cut(text, width) };
+    // A name with a slash in it is that of a link.
+    let names = container.names.iter().map(|name| name.trim_start_matches('/'));
+    let names: Vec<_> = names.filter(|name| in_full || !name.contains('/')).collect();
+    let labels = container.labels.iter().map(|(key, value)| format!("{key}={value}"));
+    let mounts = container.mounts.iter().map(|ListedMount { name, source, .. }| {
+        fitted(if name.is_empty() { source } else { name }, MOUNT_CHARS_MAX)
+    });
+    let volumes = container.mounts.iter().filter(|mount| mount.driver == "local").count();
+    let networks = container.network_settings["Networks"].as_object().into_iter().flatten();
+    let platform = &container.image_manifest_descriptor["platform"];
+    let platform =
+        ["os", "architecture", "variant"].iter().filter_map(|key| platform[key].as_str());
+    let health = ["unhealthy", "healthy", "starting"];
+    let health = health.iter().find(|word| container.status.ends_with(&format!("{word})")));
+    let size = match (human::size(container.size_rw), container.size_root_fs) {
+        (own, 0) => own,
+        (own, all) => format!("{own} (virtual {})", human::size(all)),
+    };
+    let image_id = container.image.strip_prefix("sha256:").filter(|_| !in_full);
+    let created = Timestamp(container.created * 1_000);
+    row_of(json!({
+        "ID": if in_full { container.id.clone() } else { human::short(&container.id) },
+        "Image": image_id.map_or_else(|| container.image.clone(), human::short),
+        "Command": Json::from(fitted(&container.command, COMMAND_CHARS_MAX)).to_string(),
+        "RunningFor": human::ago(now, created), "CreatedAt": created.to_string(),
+        "Status": container.status, "State": container.state,
+        "Ports": port::column(&container.ports), "Names": names.join(","), "Size": size,
+        "Labels": labels.collect::<Vec<_>>().join(","),
+        "Mounts": mounts.collect::<Vec<_>>().join(","), "LocalVolumes": volumes.to_string(),
+        "Networks": networks.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(","),
+        "Platform": platform.collect::<Vec<_>>().join("/"),
+        "HealthStatus": health.unwrap_or(&"none"),
+    }))
+}
+
+fn cut(text: &str, width: usize) -> String {
+    if text.chars().count() <= width {
+        return text.to_owned();
+    }
+    text.chars().take(width - 1).chain(['…']).collect()
+}
+
+/// Docker's widths.
+const COMMAND_CHARS_MAX: usize = 20;
+const MOUNT_CHARS_MAX: usize = 15;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn containers_are_listed_as_dockers() {
+        let container = Listed {
+            id: "0123456789abcdef".into(),
+            names: vec!["/web.1.x".into()],
+            image: "nginx:1".into(),
+            command: "nginx -g daemon off;".into(),
+            created: 1,
+            ..Listed::default()
+        };
+        let shown = row(&container, false, Timestamp(61_000));
+        assert_eq!((&shown["ID"], &shown["Names"]), (&json!("0123456789ab"), &json!("web.1.x")));
+        assert_eq!(shown["Command"], "\"nginx -g daemon off;\"");
+        assert_eq!(shown["RunningFor"], "About a minute ago");
+        assert_eq!(cut("nginx -g 'daemon off;'", COMMAND_CHARS_MAX), "nginx -g 'daemon of…");
+    }
+}

@@ -1,0 +1,87 @@
+//! `shoal logs`: the output of one container.
+//!
+//! Owns: its options. Does not know: where logs are kept.
+//! Invariant: the bytes of a log are written as they are.
+
+use std::io::Write;
+
+use engine::{Frames, Stream, escaped};
+use http::{HeaderValue, Method, header};
+
+use crate::client::{Daemon, piece, request};
+use crate::commands::logs::{moment, tail};
+use crate::error::CliError;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Logs {
+    /// Show the labels and variables that the log options name
+    #[arg(long)]
+    pub(crate) details: bool,
+    /// Go on with new lines
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+    /// Only lines since a time (2026-01-31T12:00:00) or for as long (10m)
+    #[arg(long, value_name = "TIME", default_value = "", hide_default_value = true)]
+    pub(crate) since: String,
+    /// Only lines before a time
+    #[arg(long, value_name = "TIME", default_value = "", hide_default_value = true)]
+    pub(crate) until: String,
+    /// Only so many of the last lines, or all
+    #[arg(short = 'n', long, value_name = "N", default_value = "all")]
+    pub(crate) tail: String,
+    /// Show when each line was written
+    #[arg(short, long)]
+    pub(crate) timestamps: bool,
+    #[arg(value_name = "CONTAINER")]
+    pub(crate) container: String,
+}
+
+/// A container that is none may be a service, whose logs are asked for in another way.
+async fn with_service(daemon: &mut Daemon, name: &str, error: CliError) -> CliError {
+    match daemon.show(&format!("/services/{}", escaped(name))).await {
+        Ok(_) => error.hint(format!("`shoal service logs {name}` shows those of all its tasks")),
+        Err(_) => error,
+    }
+}
+
+pub(super) async fn logs(daemon: &mut Daemon, args: &Logs) -> Result<(), CliError> {
+    tail(&args.tail)?;
+    let path = format!(
+        "/containers/{}/logs?stdout=1&stderr=1&details={}&follow={}&timestamps={}&tail={}{}{}",
+        escaped(&args.container),
+        args.details,
+        args.follow,
+        args.timestamps,
+        args.tail,
+        moment("since", &args.since)?,
+        moment("until", &args.until)?,
+    );
+    let mut asked = request(Method::GET, &path, engine::Body::default())?;
+    // Without it the daemon takes this for a client that reads frames only.
+    asked.headers_mut().insert(header::ACCEPT, HeaderValue::from_static("*/*"));
+    let answer = match daemon.send(asked).await {
+        Ok(answer) => answer,
+        Err(error) => return Err(with_service(daemon, &args.container, error).await),
+    };
+    // What a terminal showed has no frames.
+    let kind = answer.headers().get(header::CONTENT_TYPE);
+    let is_raw = kind.is_some_and(|kind| kind.as_bytes().ends_with(b"raw-stream"));
+    let (mut body, mut frames) = (answer.into_body(), Frames::default());
+    while let Some(bytes) = piece(&mut body).await? {
+        if is_raw {
+            let mut out = std::io::stdout();
+            out.write_all(&bytes)?;
+            out.flush()?;
+            continue;
+        }
+        frames.add(&bytes);
+        let broken = |_| CliError::senseless(&"these are no lines of a log");
+        while let Some((stream, line)) = frames.take().map_err(broken)? {
+            let (mut out, mut err) = (std::io::stdout(), std::io::stderr());
+            let to: &mut dyn Write = if stream == Stream::Stdout { &mut out } else { &mut err };
+            to.write_all(&line)?;
+            to.flush()?;
+        }
+    }
+    Ok(())
+}

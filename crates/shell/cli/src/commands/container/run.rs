@@ -1,0 +1,138 @@
+//! `shoal create` and `shoal run`.
+//!
+//! Owns: the pull of a missing image, the ID file, and the exit codes 125 to 127.
+//! Does not know: the options of a container.
+//! Invariant: the standard output has nothing but the ID, or the program's own output.
+
+use std::fs::File;
+use std::io::{ErrorKind, Write};
+
+use engine::object::Created;
+use http::Method;
+use serde_json::{Value as Json, json};
+
+use super::attach::Foreground;
+use super::path_of;
+use crate::client::{Daemon, query};
+use crate::commands::session::{ALL_SIGNALS, check_terminal, ended_with, window};
+use crate::commands::{image, print_line, print_warnings};
+use crate::create::{CreateOptions, Pull, Streams};
+use crate::detach_keys::DetachKeys;
+use crate::error::{CliError, Exit};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Run {
+    /// Leave the container running and print its ID
+    #[arg(short, long, conflicts_with = "attach")]
+    detach: bool,
+    /// Keys in a row that leave the program running
+    #[arg(long, value_name = "KEYS", default_value = DetachKeys::DEFAULT)]
+    detach_keys: DetachKeys,
+    /// Send signals to the program, such as that of ctrl-c
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
+    #[arg(default_value_t = true, default_missing_value = "true")]
+    #[arg(action = clap::ArgAction::Set)]
+    sig_proxy: bool,
+    #[command(flatten)]
+    pub(crate) create: CreateOptions,
+}
+
+impl Run {
+    pub(crate) fn streams(&self) -> Streams {
+        if self.detach { Streams::default() } else { self.create.streams() }
+    }
+}
+
+pub(super) async fn create(daemon: &mut Daemon, args: &CreateOptions) -> Result<(), CliError> {
+    print_line(create_container(daemon, args, args.streams()).await?)
+}
+
+pub(super) async fn run(daemon: &mut Daemon, args: &Run) -> Result<(), CliError> {
+    let streams = args.streams();
+    check_terminal(streams)?;
+    let id = create_container(daemon, &args.create, streams).await.map_err(own)?;
+    let path = path_of(&id);
+    if args.detach {
+        let started = daemon.act(Method::POST, &format!("{path}/start")).await;
+        let printed = print_line(id);
+        return started.map_err(own).and(printed);
+    }
+    let signals = if args.sig_proxy { ALL_SIGNALS } else { &[] };
+    let (keys, auto_remove) = (&args.detach_keys, args.create.rm);
+    let foreground = Foreground { path: &path, streams, keys, signals, auto_remove };
+    ended_with(foreground.start(daemon).await.map_err(own)?)
+}
+
+/// Gives a failure of `run` an exit code that is not taken for the program's. The API tells a
+/// missing program from other failures only by the text.
+pub(super) fn own(error: CliError) -> CliError {
+    let says = |texts: [&str; 2]| {
+        error.code.is_some() && texts.iter().any(|text| error.message.contains(text))
+    };
+    let exit = match error.exit {
+        Exit::Done => Exit::Done,
+        _ if says(["executable file not found", "no such file or directory"]) => Exit::Program(127),
+        _ if says(["permission denied", "is a directory"]) => Exit::Program(126),
+        _ => Exit::Usage,
+    };
+    CliError { exit, ..error }
+}
+
+async fn create_container(
+    daemon: &mut Daemon,
+    args: &CreateOptions,
+    streams: Streams,
+) -> Result<String, CliError> {
+    let mut body = args.body(streams)?;
+    if let Some((rows, columns)) = window() {
+        body["HostConfig"]["ConsoleSize"] = json!([rows, columns]);
+    }
+    let Some(path) = args.cidfile.as_deref().filter(|path| !path.is_empty()) else {
+        return pull_and_create(daemon, args, &body).await;
+    };
+    let failed = |error: std::io::Error| match error.kind() {
+        ErrorKind::AlreadyExists => CliError::failed(format!("--cidfile: {path} exists"))
+            .hint("make sure that its container does not run, and delete it"),
+        _ => CliError::failed(format!("--cidfile: cannot write {path}: {error}")),
+    };
+    // Made first: scripts use it as a lock.
+    let mut file = File::create_new(path).map_err(failed)?;
+    let created = pull_and_create(daemon, args, &body).await;
+    match &created {
+        Ok(id) => file.write_all(id.as_bytes()).map_err(failed)?,
+        Err(_) => drop(std::fs::remove_file(path)),
+    }
+    created
+}
+
+async fn pull_and_create(
+    daemon: &mut Daemon,
+    args: &CreateOptions,
+    body: &Json,
+) -> Result<String, CliError> {
+    let (reference, platform) = (image::tagged(args.image()), args.platform.as_deref());
+    let pull = async |daemon: &mut Daemon| {
+        let said = image::fetch(daemon, &reference, platform, args.quiet).await?;
+        said.iter().filter(|_| !args.quiet).for_each(|line| eprintln!("{line}"));
+        Ok::<(), CliError>(())
+    };
+    if args.pull == Pull::Always {
+        pull(daemon).await?;
+    }
+    let query = query([("name", args.name.as_deref()), ("platform", platform)]);
+    let path = format!("/containers/create?{query}");
+    // A missing volume driver or network has the same status.
+    let lacks_image = |error: &CliError| error.is_not_found() && error.message.contains("image");
+    let created: Created = match daemon.post(&path, body).await {
+        Err(error) if args.pull == Pull::Missing && lacks_image(&error) => {
+            if !args.quiet {
+                eprintln!("Unable to find image '{reference}' locally");
+            }
+            pull(daemon).await?;
+            daemon.post(&path, body).await?
+        }
+        created => created?,
+    };
+    print_warnings(&created);
+    Ok(created.id)
+}

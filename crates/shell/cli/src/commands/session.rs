@@ -1,0 +1,219 @@
+//! The streams of a program in a container, joined with this command's own.
+//!
+//! Owns: the terminal, the size of its window, and passing signals on.
+//! Does not know: how the program is started.
+//! Invariant: the terminal is left as it was found, however the program ends.
+
+use std::cell::Cell;
+use std::io::{IsTerminal, Read, Write};
+
+use engine::{Frames, HijackedStream, Stream};
+use futures::StreamExt;
+use futures::stream::{BoxStream, SelectAll, poll_fn};
+use http::Method;
+use nix::sys::signal::Signal::{
+    self, SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH,
+};
+use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::client::Daemon;
+use crate::create::Streams;
+use crate::detach_keys::DetachKeys;
+use crate::error::{CliError, Exit};
+
+/// Passed on to a task, which must outlive the terminal of whoever looks at it.
+pub(super) const ENDING_SIGNALS: &[Signal] = &[SIGINT, SIGTERM];
+/// Passed on to a standalone container. Those of job control stay with this command.
+pub(super) const ALL_SIGNALS: &[Signal] =
+    &[SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM];
+
+pub(super) struct Session<'a> {
+    /// Of the program, in the API.
+    path: &'a str,
+    streams: Streams,
+    keys: &'a DetachKeys,
+    caught: SelectAll<BoxStream<'static, Signal>>,
+}
+
+impl<'a> Session<'a> {
+    /// Catches `signals` from now on.
+    pub(super) fn new(
+        path: &'a str,
+        streams: Streams,
+        keys: &'a DetachKeys,
+        signals: &[Signal],
+    ) -> Self {
+        let catch = |kind: Signal| {
+            let mut caught = signal(SignalKind::from_raw(kind as i32)).ok()?;
+            Some(poll_fn(move |context| caught.poll_recv(context)).map(move |()| kind).boxed())
+        };
+        let signals = signals.iter().copied().chain(streams.tty.then_some(SIGWINCH));
+        Self { path, streams, keys, caught: signals.filter_map(catch).collect() }
+    }
+
+    /// Joins the streams until they end. Returns the code of `exit`, or 0 when the user has left.
+    pub(super) async fn run(
+        self,
+        daemon: &mut Daemon,
+        taken: HijackedStream,
+        exit: impl Future<Output = Result<i32, CliError>>,
+    ) -> Result<i32, CliError> {
+        let (Streams { stdin, tty, .. }, mut keys) = (self.streams, self.keys.clone());
+        let raw = (tty && stdin).then(Raw::begin).flatten();
+        // The input is kept open when nothing is typed: its end would end some programs.
+        let (from, mut into) = tokio::io::split(taken);
+        let has_left = Cell::new(false);
+        let typing = async {
+            if stdin {
+                let watch =
+                    |typed: &[u8]| has_left.set(has_left.get() || tty && keys.observe(typed));
+                type_in(&mut into, watch).await;
+            }
+            std::future::pending().await
+        };
+        let (running, ended) = oneshot::channel();
+        let program = async {
+            tokio::select! {
+                biased;
+                shown = show(from, tty) => shown?,
+                () = typing => {}
+            }
+            drop(raw);
+            let code = if has_left.get() { 0 } else { exit.await? };
+            drop(running);
+            Ok(code)
+        };
+        tokio::try_join!(program, self.pass_signals(daemon, ended)).map(|(code, ())| code)
+    }
+
+    /// Ends between two requests, so that the connection can be used again.
+    async fn pass_signals(
+        mut self,
+        daemon: &mut Daemon,
+        mut ended: oneshot::Receiver<()>,
+    ) -> Result<(), CliError> {
+        let (mut caught, mut interrupts) = (SIGWINCH, 0);
+        loop {
+            let action = match caught {
+                SIGWINCH => {
+                    let window = self.streams.tty.then(window).flatten();
+                    window.map(|(rows, columns)| format!("resize?h={rows}&w={columns}"))
+                }
+                other => Some(format!("kill?signal={}", other.as_str().trim_start_matches("SIG"))),
+            };
+            if let Some(action) = action {
+                // The program may have ended meanwhile: that is seen elsewhere.
+                drop(daemon.act(Method::POST, &format!("{}/{action}", self.path)).await);
+            }
+            interrupts += usize::from(ENDING_SIGNALS.contains(&caught));
+            if interrupts == INTERRUPTS_MAX {
+                let message =
+                    format!("left after {interrupts} signals; the container may still run");
+                return Err(CliError::failed(message));
+            }
+            caught = tokio::select! {
+                biased;
+                _ = &mut ended => return Ok(()),
+                Some(caught) = self.caught.next() => caught,
+            };
+        }
+    }
+}
+
+/// Refuses piped input for a terminal, which would echo it and never pass its end on.
+pub(super) fn check_terminal(streams: Streams) -> Result<(), CliError> {
+    if streams.tty && streams.stdin && !std::io::stdin().is_terminal() {
+        let message = "the container has a terminal, but the standard input is not a terminal";
+        return Err(CliError::failed(message));
+    }
+    Ok(())
+}
+
+/// The program's own code, without a word of ours.
+pub(super) fn ended_with(code: i32) -> Result<(), CliError> {
+    match u8::try_from(code) {
+        Ok(0) => Ok(()),
+        code => Err(CliError { exit: Exit::Program(code.unwrap_or(1)), ..CliError::failed("") }),
+    }
+}
+
+/// Rows and columns of the terminal, when there is one.
+pub(super) fn window() -> Option<(u16, u16)> {
+    console::Term::stdout().size_checked()
+}
+
+/// Writes what the program writes, each stream to its own.
+async fn show(mut from: ReadHalf<HijackedStream>, tty: bool) -> Result<(), CliError> {
+    let (mut buffer, mut frames) = (vec![0; BUFFER_BYTES], Frames::default());
+    loop {
+        let Ok(count) = from.read(&mut buffer).await else { return Ok(()) };
+        if count == 0 {
+            return Ok(());
+        }
+        if tty {
+            let mut out = std::io::stdout().lock();
+            out.write_all(&buffer[..count])?;
+            out.flush()?;
+            continue;
+        }
+        frames.add(&buffer[..count]);
+        let wrong = |_| CliError::senseless(&"a frame that is none");
+        while let Some((stream, bytes)) = frames.take().map_err(wrong)? {
+            match stream {
+                Stream::Stderr => std::io::stderr().write_all(&bytes)?,
+                _ => {
+                    let mut out = std::io::stdout().lock();
+                    out.write_all(&bytes)?;
+                    out.flush()?;
+                }
+            }
+        }
+    }
+}
+
+/// Passes the standard input on, and its end. A thread reads it, which nobody waits for.
+async fn type_in(into: &mut WriteHalf<HijackedStream>, mut watch: impl FnMut(&[u8])) {
+    let (sender, mut typed) = mpsc::channel::<Vec<u8>>(4);
+    std::thread::spawn(move || {
+        let mut buffer = vec![0; BUFFER_BYTES];
+        while let Ok(count) = std::io::stdin().read(&mut buffer) {
+            if count == 0 || sender.blocking_send(buffer[..count].to_vec()).is_err() {
+                return;
+            }
+        }
+    });
+    while let Some(bytes) = typed.recv().await {
+        watch(&bytes);
+        if into.write_all(&bytes).await.is_err() {
+            return;
+        }
+    }
+    let _ = into.shutdown().await;
+}
+
+/// A terminal that passes every key on; as it was once this is dropped.
+struct Raw(Termios);
+
+impl Raw {
+    fn begin() -> Option<Self> {
+        let stdin = std::io::stdin();
+        let before = tcgetattr(&stdin).ok()?;
+        let mut raw = before.clone();
+        cfmakeraw(&mut raw);
+        tcsetattr(&stdin, SetArg::TCSANOW, &raw).ok()?;
+        Some(Self(before))
+    }
+}
+
+impl Drop for Raw {
+    fn drop(&mut self) {
+        let _ = tcsetattr(std::io::stdin(), SetArg::TCSANOW, &self.0);
+    }
+}
+
+const BUFFER_BYTES: usize = 32 * 1024;
+/// A process 1 without handlers ignores ctrl-c; its user must still get the shell back.
+const INTERRUPTS_MAX: usize = 3;

@@ -1,0 +1,55 @@
+//! Options for the health check of a standalone container.
+//!
+//! Owns: their names and help. Does not know: the image's own check.
+//! Invariant: a setting that is not given is not sent, so that the image's holds.
+
+use serde::Serialize;
+use serde_json::{Value as Json, json};
+
+use super::merged;
+use crate::values::parse_duration;
+
+#[derive(clap::Args, Debug, Serialize)]
+#[command(next_help_heading = "Health")]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Health {
+    /// Shell command that checks the container's health
+    #[arg(long, value_name = "COMMAND")]
+    #[serde(skip)]
+    health_cmd: Option<String>,
+    /// Time between two checks
+    #[arg(long = "health-interval", value_name = "DURATION", value_parser = parse_nanos)]
+    interval: Option<u64>,
+    /// Time that one check may take
+    #[arg(long = "health-timeout", value_name = "DURATION", value_parser = parse_nanos)]
+    timeout: Option<u64>,
+    /// Time after the start in which failed checks do not count
+    #[arg(long = "health-start-period", value_name = "DURATION", value_parser = parse_nanos)]
+    start_period: Option<u64>,
+    /// Time between two checks in that period
+    #[arg(long = "health-start-interval", value_name = "DURATION", value_parser = parse_nanos)]
+    start_interval: Option<u64>,
+    /// Failed checks in a row that make the container unhealthy
+    #[arg(long = "health-retries", value_name = "N")]
+    retries: Option<u32>,
+    /// Turn the image's health check off
+    #[arg(long, conflicts_with_all = ["health_cmd", "interval", "timeout", "retries"])]
+    #[arg(conflicts_with_all = ["start_period", "start_interval"])]
+    #[serde(skip)]
+    no_healthcheck: bool,
+}
+
+impl Health {
+    pub(super) fn config(&self) -> Option<Json> {
+        let test = match self.health_cmd.as_deref() {
+            _ if self.no_healthcheck => json!(["NONE"]),
+            None | Some("") => Json::Null,
+            Some(command) => json!(["CMD-SHELL", command]),
+        };
+        Some(merged([json!({ "Test": test }), json!(self)])).filter(|config| *config != json!({}))
+    }
+}
+
+fn parse_nanos(text: &str) -> Result<u64, String> {
+    parse_duration(text)?.0.checked_mul(1_000_000).ok_or_else(|| format!("`{text}` is too long"))
+}

@@ -1,0 +1,74 @@
+//! `--publish` and `--expose` of a standalone container.
+//!
+//! Owns: their grammar, which unlike a service's has host addresses and ranges to choose from.
+//! Does not know: which ports are free. Invariant: each port of the container is named alone.
+
+use std::net::IpAddr;
+
+use crate::networking::{protocol, range};
+
+/// The ports of one option.
+#[derive(Clone, Debug)]
+pub(super) struct Bindings(pub(super) Vec<Binding>);
+
+#[derive(Clone, Debug)]
+pub(super) struct Binding {
+    /// Of the container: `80/tcp`.
+    pub(super) port: String,
+    pub(super) host_ip: String,
+    /// A number, a range to choose from, or empty for any.
+    pub(super) host_port: String,
+}
+
+/// `PORTS[/PROTOCOL]`.
+pub(super) fn parse_expose(text: &str) -> Result<Bindings, String> {
+    bindings("", "", text)
+}
+
+/// `[[ADDRESS:]PUBLISHED:]PORTS[/PROTOCOL]`, or `published=…,target=…,protocol=…`.
+pub(super) fn parse_publish(text: &str) -> Result<Bindings, String> {
+    if text.contains('=') {
+        return parse_long(text);
+    }
+    let (host, target) = text.rsplit_once(':').unwrap_or(("", text));
+    let (address, published) = host.rsplit_once(':').unwrap_or(("", host));
+    let address = unbracketed(address);
+    if !address.is_empty() && address.parse::<IpAddr>().is_err() {
+        return Err(format!("`{address}` is not an IP address"));
+    }
+    bindings(address, published, target)
+}
+
+pub(super) fn unbracketed(address: &str) -> &str {
+    address.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(address)
+}
+
+fn parse_long(text: &str) -> Result<Bindings, String> {
+    let (mut published, mut target, mut protocol) = ("", "", "tcp");
+    for field in text.split(',') {
+        match field.split_once('=') {
+            Some(("published", value)) => published = value,
+            Some(("target", value)) => target = value,
+            Some(("protocol", value)) => protocol = value,
+            _ => return Err(format!("invalid field `{field}`: published, target or protocol")),
+        }
+    }
+    bindings("", published, &format!("{target}/{protocol}"))
+}
+
+fn bindings(address: &str, published: &str, target: &str) -> Result<Bindings, String> {
+    let (ports, name) = target.split_once('/').unwrap_or((target, "tcp"));
+    let protocol = protocol(name)?.name();
+    let (first, last) = range(ports, "target")?;
+    let host = (!published.is_empty()).then(|| range(published, "published")).transpose()?;
+    let binding = |port: u16| {
+        let host_port = match host {
+            None => String::new(),
+            Some((from, to)) if to - from == last - first => (from + (port - first)).to_string(),
+            Some((from, to)) if first == last => format!("{from}-{to}"),
+            Some(_) => return Err(format!("the ranges {published} and {ports} differ in length")),
+        };
+        Ok(Binding { port: format!("{port}/{protocol}"), host_ip: address.to_owned(), host_port })
+    };
+    (first..=last).map(binding).collect::<Result<_, _>>().map(Bindings)
+}

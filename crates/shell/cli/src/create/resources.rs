@@ -1,0 +1,153 @@
+//! Options for the limits and the restart policy of a standalone container.
+//!
+//! Owns: their names, help and grammar. Does not know: what the kernel can limit.
+//! Invariant: a limit that is not given is not sent, so that `update` leaves it as it is.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde_json::{Value as Json, json};
+use types::Ulimit;
+
+use super::merged;
+use crate::mounts::parse_ulimit;
+use crate::values::{parse_bytes, parse_cpus};
+
+// The part that `update` can change.
+#[derive(clap::Args, Debug, Serialize)]
+#[command(next_help_heading = "Restarts and limits")]
+#[serde(rename_all = "PascalCase")]
+pub(crate) struct Resources {
+    /// Restart policy: no, always, unless-stopped or on-failure[:N]
+    #[arg(long = "restart", value_name = "POLICY", value_parser = parse_restart)]
+    restart_policy: Option<Json>,
+    /// Number of CPUs, such as 0.5
+    #[arg(long = "cpus", value_name = "N", value_parser = parse_cpus)]
+    nano_cpus: Option<u64>,
+    /// Weight among containers that compete for CPU time
+    #[arg(short, long, value_name = "N")]
+    cpu_shares: Option<i64>,
+    /// Period of the CPU quota
+    #[arg(long, value_name = "MICROSECONDS")]
+    cpu_period: Option<i64>,
+    /// CPU time in each period
+    #[arg(long, value_name = "MICROSECONDS")]
+    cpu_quota: Option<i64>,
+    /// Period of real-time scheduling
+    #[arg(long = "cpu-rt-period", value_name = "MICROSECONDS")]
+    cpu_realtime_period: Option<i64>,
+    /// Real-time CPU time in each period
+    #[arg(long = "cpu-rt-runtime", value_name = "MICROSECONDS")]
+    cpu_realtime_runtime: Option<i64>,
+    /// CPUs to run on, such as 0-3 or 0,1
+    #[arg(long, value_name = "LIST")]
+    cpuset_cpus: Option<String>,
+    /// NUMA nodes to take memory from
+    #[arg(long, value_name = "LIST")]
+    cpuset_mems: Option<String>,
+    /// Memory limit, such as 512m
+    #[arg(short, long, value_name = "SIZE", value_parser = parse_bytes)]
+    memory: Option<u64>,
+    /// Soft memory limit
+    #[arg(long, value_name = "SIZE", value_parser = parse_bytes)]
+    memory_reservation: Option<u64>,
+    /// Limit of memory and swap together; -1 for unlimited swap
+    #[arg(long, value_name = "SIZE", value_parser = parse_swap)]
+    memory_swap: Option<i64>,
+    /// Limit of processes; -1 for none
+    #[arg(long, value_name = "N")]
+    pids_limit: Option<i64>,
+    /// Weight of block I/O, from 10 to 1000
+    #[arg(long, value_name = "N")]
+    blkio_weight: Option<u16>,
+}
+
+impl Resources {
+    pub(super) fn restarts(&self) -> bool {
+        let name = self.restart_policy.as_ref().and_then(|policy| policy["Name"].as_str());
+        !matches!(name, None | Some("" | "no"))
+    }
+}
+
+#[derive(clap::Args, Debug, Serialize)]
+#[command(next_help_heading = "Restarts and limits")]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct FixedLimits {
+    /// Weight of block I/O on one device
+    #[arg(long, value_name = "DEVICE:N", value_parser = parse_weight)]
+    blkio_weight_device: Option<Vec<Json>>,
+    /// Limit of bytes read from a device in a second
+    #[arg(long = "device-read-bps", value_name = "DEVICE:SIZE", value_parser = parse_bps)]
+    blkio_device_read_bps: Option<Vec<Json>>,
+    /// Limit of bytes written to a device in a second
+    #[arg(long = "device-write-bps", value_name = "DEVICE:SIZE", value_parser = parse_bps)]
+    blkio_device_write_bps: Option<Vec<Json>>,
+    /// Limit of reads from a device in a second
+    #[arg(long, value_name = "DEVICE:N", value_parser = parse_iops)]
+    #[serde(rename = "BlkioDeviceReadIOps")]
+    device_read_iops: Option<Vec<Json>>,
+    /// Limit of writes to a device in a second
+    #[arg(long, value_name = "DEVICE:N", value_parser = parse_iops)]
+    #[serde(rename = "BlkioDeviceWriteIOps")]
+    device_write_iops: Option<Vec<Json>>,
+    /// Tendency to swap, from 0 to 100
+    #[arg(long, value_name = "N", value_parser = -1..=100)]
+    memory_swappiness: Option<i64>,
+    /// Do not kill the container when it is out of memory
+    #[arg(long)]
+    oom_kill_disable: bool,
+    /// Preference of the host's OOM killer, from -1000 to 1000
+    #[arg(long, value_name = "N")]
+    oom_score_adj: Option<i64>,
+    /// Cgroup that the container's is made in
+    #[arg(long, value_name = "PATH")]
+    cgroup_parent: Option<String>,
+    /// Limit of the process, such as nofile=1024:2048
+    #[arg(long, value_name = "NAME=SOFT[:HARD]", value_parser = parse_ulimit)]
+    #[serde(skip)]
+    ulimit: Vec<Ulimit>,
+}
+
+impl FixedLimits {
+    pub(super) fn host_config(&self) -> Json {
+        let last: BTreeMap<_, _> = self.ulimit.iter().map(|limit| (&limit.name, limit)).collect();
+        merged([json!(self), json!({ "Ulimits": last.values().collect::<Vec<_>>() })])
+    }
+}
+
+fn parse_restart(text: &str) -> Result<Json, String> {
+    let (name, count) = text.split_once(':').unwrap_or((text, "0"));
+    let count: i64 = count.parse().map_err(|_| format!("`{count}` is not a number of retries"))?;
+    Ok(json!({ "Name": name, "MaximumRetryCount": count }))
+}
+
+fn parse_swap(text: &str) -> Result<i64, String> {
+    match text {
+        "-1" => Ok(-1),
+        _ => i64::try_from(parse_bytes(text)?).map_err(|_| format!("`{text}` is too large")),
+    }
+}
+
+fn split_device(text: &str) -> Result<(&str, &str), String> {
+    let parts = text.rsplit_once(':').filter(|(path, _)| path.starts_with("/dev/"));
+    parts.ok_or_else(|| "write a device and an amount, such as /dev/sda:100".to_owned())
+}
+
+fn parse_weight(text: &str) -> Result<Json, String> {
+    let (path, weight) = split_device(text)?;
+    match weight.parse::<u16>() {
+        Ok(weight @ (0 | 10..=1_000)) => Ok(json!({ "Path": path, "Weight": weight })),
+        _ => Err(format!("`{weight}` is not a weight from 10 to 1000")),
+    }
+}
+
+fn parse_bps(text: &str) -> Result<Json, String> {
+    let (path, rate) = split_device(text)?;
+    Ok(json!({ "Path": path, "Rate": parse_bytes(rate)? }))
+}
+
+fn parse_iops(text: &str) -> Result<Json, String> {
+    let (path, rate) = split_device(text)?;
+    let rate: u64 = rate.parse().map_err(|_| format!("`{rate}` is not a number"))?;
+    Ok(json!({ "Path": path, "Rate": rate }))
+}
