@@ -24,13 +24,16 @@ CREATED, CREATED_S = "2023-11-14T22:13:20Z", 1700000000
 OCI = "application/vnd.oci.image."
 
 HELLO = b"#!/bin/sh\necho\necho 'Hello from Docker!'\necho 'This image stands in for hello-world.'\n"
-UHTTPD = b"#!/bin/sh\nexec httpd -f -p 80 -h /tmp\n"
-# Names, configuration, further programs.
+UHTTPD = {
+    "usr/sbin/run_uhttpd": b"#!/bin/sh\ntrap exit TERM\nhttpd -f -p 80 -h /tmp &\nwait\n",
+    "etc/config/uhttpd": b"# Read by bollard's tests of exec.\nconfig uhttpd main\n",
+}
+# Names, configuration, further files.
 STAND_INS = [
     (["busybox:latest"], {"Cmd": ["sh"]}, {}),
     (["alpine:3.10", "alpine:latest"], {"Cmd": ["/bin/sh"]}, {}),
     (["hello-world:latest", "hello-world:linux"], {"Cmd": ["/hello"]}, {"hello": HELLO}),
-    (["fussybeaver/uhttpd:latest"], {"Cmd": ["/usr/sbin/run_uhttpd"]}, {"usr/sbin/run_uhttpd": UHTTPD}),
+    (["fussybeaver/uhttpd:latest"], {"Cmd": ["/usr/sbin/run_uhttpd"]}, UHTTPD),
 ]
 
 
