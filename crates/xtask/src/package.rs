@@ -55,8 +55,10 @@ fn build(root: &Path) -> Result<PathBuf> {
 
 fn lay_out(root: &Path, program: &Path, tree: &Path) -> Result<()> {
     put(tree, "usr/bin/shoal", 0o755, &fs::read(program)?)?;
-    let unit = fs::read(root.join("deploy/systemd/shoal.service"))?;
-    put(tree, "usr/lib/systemd/system/shoal.service", 0o644, &unit)?;
+    for name in ["shoal.service", "shoal-containers.service"] {
+        let unit = fs::read(root.join("deploy/systemd").join(name))?;
+        put(tree, &format!("usr/lib/systemd/system/{name}"), 0o644, &unit)?;
+    }
     put(tree, "usr/share/doc/shoal/copyright", 0o644, &fs::read(root.join("LICENSE"))?)?;
     for (shell, path) in [
         ("bash", "usr/share/bash-completion/completions/shoal"),

@@ -72,9 +72,10 @@ async fn run(mut config: Config, kept: api::KeptSocket) -> Result<()> {
     let remote_exec = config.remote_exec;
     let node = Node::new(of_node(config, &instance), id_source()?, containers, network);
     let node = Arc::new(node);
-    let server = api::Server::new(Arc::clone(&node), remote_exec);
-    server.answer_managers();
     let (stop_keeping, keeping) = node.keep_networks();
+    let keeper = keeper::Keeper::open(Arc::clone(&node)).await.context("standalone containers")?;
+    let server = api::Server::new(keeper.clone(), remote_exec);
+    server.answer_managers();
     let describing = tokio::spawn(Arc::clone(&node).keep_described());
     let measuring =
         metrics.map(|server| tokio::spawn(crate::metrics::serve(Arc::clone(&node), server)));
@@ -92,6 +93,7 @@ async fn run(mut config: Config, kept: api::KeptSocket) -> Result<()> {
     if let Some(measuring) = measuring {
         measuring.abort();
     }
+    keeper.close().await;
     node.stop().await;
     stop_keeping.send_replace(true);
     let _ = keeping.await;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use engine::{Answer, ApiRequest, Body, parameter};
 use futures::future::BoxFuture;
 use http::{Method, Request};
+use keeper::Keeper;
 use manager::Turn;
 use membership::Node;
 use types::Right;
@@ -52,6 +53,17 @@ where
             Box::pin(self(Arc::clone(server.node()), request))
         };
         (Some(Box::new(handler)), None)
+    }
+}
+
+impl<F, R> IntoHandlers<Keeper> for F
+where
+    F: Fn(Keeper, ApiRequest) -> R + Send + Sync + 'static,
+    R: Future<Output = Answer> + Send + 'static,
+{
+    fn into_handlers(self) -> Handlers {
+        let handler = move |server: Server, request| self(server.keeper().clone(), request);
+        IntoHandlers::<Server>::into_handlers(handler)
     }
 }
 

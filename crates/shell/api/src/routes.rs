@@ -14,7 +14,8 @@ use crate::router::At::{Both, Container, Here, Leader, Read, Write};
 use crate::router::Table;
 use cluster::{check, containers as remote, data_files, explain, logs, nodes, services, settings};
 use cluster::{networks as shared, tasks};
-use node::{containers, events, images, inside, membership, networks, space, system, volumes};
+use node::containers::{attach, commands, inspect, list, logs as output};
+use node::{events, images, inside, layers, membership, networks, space, system, volumes};
 
 pub(crate) use node::exec;
 pub(crate) use node::networks::for_services;
@@ -104,18 +105,30 @@ fn of_cluster(table: Table) -> Table {
 
 fn of_containers(table: Table) -> Table {
     table
-        .on(GET, "/containers/json", Here, View, containers::list)
-        .on(POST, "/containers/prune", Here, Admin, system::nothing_pruned)
-        .on(GET, "/containers/{}/json", Container, View, (containers::get, remote::inspect))
-        .on(GET, "/containers/{}/logs", Container, View, (containers::logs, remote::forward))
+        .on(GET, "/containers/json", Here, View, list::get)
+        .on(POST, "/containers/create", Here, Deploy, commands::create)
+        .on(POST, "/containers/prune", Here, Admin, commands::prune)
+        .on(POST, "/shoal/containers/stop", Here, Admin, commands::halt_all)
+        .on(POST, "/containers/{}/start", Here, Deploy, commands::start)
+        .on(POST, "/containers/{}/restart", Here, Deploy, commands::restart)
+        .on(POST, "/containers/{}/pause", Here, Deploy, commands::pause)
+        .on(POST, "/containers/{}/unpause", Here, Deploy, commands::unpause)
+        .on(POST, "/containers/{}/rename", Here, Deploy, commands::rename)
+        .on(POST, "/containers/{}/update", Here, Deploy, commands::update)
+        .on(DELETE, "/containers/{}", Here, Deploy, commands::remove)
+        .on(POST, "/commit", Here, Admin, layers::commit)
+        .on(GET, "/containers/{}/changes", Container, View, (layers::changes, remote::forward))
+        .on(GET, "/containers/{}/export", Container, Deploy, (layers::export, remote::forward))
+        .on(GET, "/containers/{}/json", Container, View, (inspect::get, remote::inspect))
+        .on(GET, "/containers/{}/logs", Container, View, (output::get, remote::forward))
         .on(GET, "/containers/{}/top", Container, View, (inside::top, remote::forward))
         .on(GET, "/containers/{}/stats", Container, View, (inside::stats, remote::forward))
-        .on(POST, "/containers/{}/wait", Container, View, (containers::wait, remote::forward))
+        .on(POST, "/containers/{}/wait", Container, View, (commands::wait, remote::forward))
         .on(GET, "/containers/{}/archive", Container, Deploy, (inside::copy_out, remote::forward))
         .on(PUT, "/containers/{}/archive", Container, Deploy, (inside::copy_in, remote::forward))
-        .on(POST, "/containers/{}/kill", Container, Deploy, (containers::kill, remote::forward))
-        .on(POST, "/containers/{}/stop", Container, Deploy, (containers::stop, remote::forward))
-        .on(POST, "/containers/{}/attach", Container, Deploy, (exec::attach, remote::forward))
+        .on(POST, "/containers/{}/kill", Container, Deploy, (commands::kill, remote::forward))
+        .on(POST, "/containers/{}/stop", Container, Deploy, (commands::stop, remote::forward))
+        .on(POST, "/containers/{}/attach", Container, Deploy, (attach::streams, remote::forward))
         .on(
             POST,
             "/containers/{}/resize",

@@ -13,6 +13,7 @@ use base::IdSource;
 use bytes::Bytes;
 use engine::{Answer, ApiRequest, Body, Origin, fault_of, for_cluster, refused, without_version};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
+use keeper::Keeper;
 use manager::{ClusterApi, not_leader};
 use membership::{Node, Standing};
 use tracing::Instrument as _;
@@ -30,7 +31,7 @@ const OBJECT: HeaderName = HeaderName::from_static("shoal-object");
 pub struct Server(Arc<Shared>);
 
 struct Shared {
-    node: Arc<Node>,
+    keeper: Keeper,
     table: Table,
     /// Managers may enter containers of this node.
     remote_exec: bool,
@@ -50,13 +51,17 @@ enum From {
 
 impl Server {
     #[must_use]
-    pub fn new(node: Arc<Node>, remote_exec: bool) -> Self {
-        let numbers = Mutex::new(node.id_source());
-        Self(Arc::new(Shared { node, table: table(), remote_exec, numbers }))
+    pub fn new(keeper: Keeper, remote_exec: bool) -> Self {
+        let numbers = Mutex::new(keeper.node().id_source());
+        Self(Arc::new(Shared { keeper, table: table(), remote_exec, numbers }))
     }
 
     pub(crate) fn node(&self) -> &Arc<Node> {
-        &self.0.node
+        self.0.keeper.node()
+    }
+
+    pub(crate) fn keeper(&self) -> &Keeper {
+        &self.0.keeper
     }
 
     pub(crate) fn downgrade(&self) -> WeakServer {
@@ -387,7 +392,6 @@ const IN_CLUSTER: &[&str] =
 /// Roots that docker has and of which this version does not answer all.
 const ABSENT: &[&str] = &[
     "/build",
-    "/commit",
     "/configs",
     "/containers",
     "/exec",

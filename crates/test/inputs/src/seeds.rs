@@ -55,6 +55,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
     let texts = |texts: &[&str]| texts.iter().map(|text| text.as_bytes().to_vec()).collect();
     match target {
         "api_body" => texts(&API_BODIES),
+        "container_request" => texts(&[CONTAINER_REQUEST]),
         "api_query" => texts(&API_QUERIES),
         "api_frames" => vec![
             [
@@ -422,3 +423,9 @@ fn archive() -> Vec<u8> {
     }
     tar.into_inner().expect("memory takes everything")
 }
+
+const CONTAINER_REQUEST: &str = r#"{"Image":"a","Cmd":"sh","StopSignal":"RTMIN+3",
+"ExposedPorts":{"80-82/udp":null},"HostConfig":{"Binds":["/a:/b:ro,z","vol:/c:nocopy"],
+"Tmpfs":{"/t":"size=1m"},"CpusetCpus":"0-1,3","PublishAllPorts":true,"Memory":67108864,
+"PortBindings":{"80/tcp":[{"HostIp":"::1","HostPort":"80-90"}]},"SecurityOpt":["label:disable"]},
+"NetworkingConfig":{"EndpointsConfig":{"n":{"MacAddress":"02:00:00:00:00:01","Links":["a:b"]}}}}"#;

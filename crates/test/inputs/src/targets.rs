@@ -7,6 +7,7 @@
 use std::path::Path;
 
 use base::{Id, Timestamp};
+use engine::object::create::CreateRequest;
 use engine::object::{Init, NetworkRequest};
 use engine::{Frames, Query};
 use pki::JoinToken;
@@ -24,8 +25,9 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 27] = [
+pub const TARGETS: [Target; 28] = [
     Target { name: "api_body", run: api_body },
+    Target { name: "container_request", run: container_request },
     Target { name: "api_query", run: api_query },
     Target { name: "api_frames", run: api_frames },
     Target { name: "log_record", run: store::fuzzing::log_record },
@@ -74,6 +76,18 @@ fn api_body(bytes: &[u8]) {
         drop(request.spec());
     }
     drop(engine::read::<Init>(bytes).map(|init| init.spec.over(&ClusterSpec::default())));
+}
+
+/// An accepted request is stored as JSON, and must come back the same.
+fn container_request(bytes: &[u8]) {
+    let Ok(mut request) = engine::read(bytes).and_then(CreateRequest::parse) else { return };
+    let features = runtime::HostFeatures { cpus: "0-3".into(), ..Default::default() };
+    if keeper::request::check(&mut request, &features).is_ok() {
+        let CreateRequest { config, host, .. } = request;
+        let settings = keeper::Settings { config, host, ..Default::default() };
+        let written = serde_json::to_vec(&settings).expect("settings are written");
+        assert_eq!(serde_json::from_slice(&written).ok(), Some(settings));
+    }
 }
 
 fn api_query(bytes: &[u8]) {

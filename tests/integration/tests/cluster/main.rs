@@ -42,6 +42,7 @@ mod rolling;
 mod scale;
 mod service;
 mod ssh;
+mod standalone;
 mod storm;
 mod tls;
 mod unknown_image;

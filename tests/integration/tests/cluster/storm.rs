@@ -14,7 +14,7 @@ const BUSYBOX: &str = "/bin/busybox";
 const ROUNDS: u64 = 8;
 
 /// A pseudo-random number below `limit`, the same in every run.
-fn below(state: &mut u64, limit: u64) -> u64 {
+pub(crate) fn below(state: &mut u64, limit: u64) -> u64 {
     *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
     (*state >> 33) % limit
 }

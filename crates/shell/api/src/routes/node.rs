@@ -8,6 +8,7 @@ pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod images;
 pub(crate) mod inside;
+pub(crate) mod layers;
 pub(crate) mod membership;
 pub(crate) mod networks;
 pub(crate) mod space;

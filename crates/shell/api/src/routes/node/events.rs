@@ -1,20 +1,18 @@
-//! `/events`: what happens in the cluster, as a manager tells it.
+//! `/events`: those of this node, and on a manager those of the cluster too.
 //!
-//! Owns: docker's shape of an event, and its filters.
-//! Does not know: events of containers.
-//! Invariant: whoever follows the events of a node that is no manager waits, as with a daemon on
-//! which nothing happens.
+//! Owns: docker's shape of an event, and its filters. Does not know: who emits them.
+//! Invariant: the stream ends when a reader falls too far behind, so that none is missed unnoticed.
 
 use std::future::ready;
-use std::sync::Arc;
 
 use base::{Millis, Timestamp};
 use engine::object::{Actor, Event};
 use engine::{Answer, ApiRequest, Filters};
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use keeper::Keeper;
 use manager::api;
-use membership::Node;
+use serde_json::{Value, json};
 
 use crate::server::cluster_of;
 
@@ -37,7 +35,7 @@ const FILTERS: &[&str] = &[
 ];
 /// Kinds of objects of the cluster.
 const OF_CLUSTER: &[&str] = &["config", "network", "node", "secret", "service", "task"];
-/// Kinds of objects that a node has for itself, of which nothing is told.
+/// Kinds of objects that a node has for itself.
 const OF_NODES: &[&str] = &["container", "daemon", "image", "plugin", "volume"];
 
 fn shown(event: api::Event) -> Event {
@@ -61,26 +59,33 @@ struct EventSelection {
 impl EventSelection {
     fn has(&self, event: &Event) -> bool {
         let name = event.actor.attributes.get("name").map(String::as_str).unwrap_or_default();
-        let is_object = |kind: &str| {
-            let is_named = |value: &str| value == event.actor.id || value == name;
-            event.kind != kind || self.filters.any(kind, is_named)
+        let is_named = |value: &str| event.actor.id.starts_with(value) || value == name;
+        let image = event.actor.attributes.get("image").filter(|_| event.kind == "container");
+        let image = image.map(String::as_str).or((event.kind == "image").then_some(name));
+        let is_image = |value: &str| {
+            let rest = image.and_then(|image| image.strip_prefix(value));
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with([':', '@']))
         };
-        // Who names an object wants that one only.
-        let named = OF_CLUSTER.iter().chain(OF_NODES);
-        let other = named.into_iter().any(|kind| !self.filters.values(kind).is_empty())
-            && self.filters.values(&event.kind).is_empty();
-        !other
-            && OF_CLUSTER.iter().all(|kind| is_object(kind))
+        // A client that names objects wants those only.
+        let mut kinds = OF_CLUSTER.iter().chain(OF_NODES);
+        let is_meant = kinds.all(|kind| self.filters.values(kind).is_empty())
+            || self.filters.values(&event.kind).iter().any(|value| is_named(value))
+            || self.filters.values("image").iter().any(|value| is_image(value));
+        // `exec_start: sh` is found as `exec_start`.
+        let verb = event.action.split(':').next().unwrap_or_default();
+        let at = Timestamp(event.time_nano / 1_000_000);
+        is_meant
             && self.filters.exact("type", &event.kind)
-            && self.filters.exact("event", &event.action)
+            && self.filters.any("event", |value| value == event.action || value == verb)
             && self.filters.exact("scope", &event.scope)
             && self.filters.labels("label", &event.actor.attributes)
-            && self.since.is_none_or(|since| event.time_nano >= since.0 * 1_000_000)
-            && self.until.is_none_or(|until| event.time_nano <= until.0 * 1_000_000)
+            && self.since.is_none_or(|since| at >= since)
+            && self.until.is_none_or(|until| at <= until)
     }
 }
 
-pub(crate) async fn follow(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn follow(keeper: Keeper, request: ApiRequest) -> Answer {
+    let node = keeper.node();
     // Zero is the beginning of time, and not the absence of one.
     let moment = |name: &str| match request.query.get(name) {
         "" => Ok(None),
@@ -89,11 +94,20 @@ pub(crate) async fn follow(node: Arc<Node>, request: ApiRequest) -> Answer {
     let filters = request.query.filters(FILTERS)?;
     let wanted = EventSelection { filters, since: moment("since")?, until: moment("until")? };
     let (past, coming): (Vec<api::Event>, BoxStream<'static, api::Event>) =
-        match cluster_of(&node).await {
+        match cluster_of(node).await {
             Ok(cluster) => cluster.events().follow(),
             Err(_) => (Vec::new(), futures::stream::pending().boxed()),
         };
-    let past = if wanted.since.is_some() { past } else { Vec::new() };
+    let (own_past, own_coming) = keeper.events().follow();
+    let mut past: Vec<Event> = past.into_iter().map(shown).chain(own_past).collect();
+    past.sort_by_key(|event| event.time_nano);
+    past.retain(|_| wanted.since.is_some() || wanted.until.is_some());
+    // The end of either source ends both.
+    let with_end =
+        |events: BoxStream<'static, Event>| events.map(Some).chain(futures::stream::iter([None]));
+    let coming =
+        futures::stream::select(with_end(coming.map(shown).boxed()), with_end(own_coming.boxed()));
+    let coming = tokio_stream::StreamExt::map_while(coming, |event| event);
     let left = wanted.until.map(|until| until.since(node.now()));
     let ended = async move {
         match left {
@@ -101,9 +115,23 @@ pub(crate) async fn follow(node: Arc<Node>, request: ApiRequest) -> Answer {
             None => std::future::pending().await,
         }
     };
-    let events = futures::stream::iter(past).chain(coming.take_until(ended)).map(shown);
+    let events = futures::stream::iter(past).chain(coming.take_until(ended));
     let events = events.filter(move |event| ready(wanted.has(event)));
+    let version = request.version();
+    let events = events.map(move |event| in_version(&event, version));
     Ok(engine::lines_as(engine::kind_of_lines(request.headers()), events))
+}
+
+/// Clients before API 1.52 may read the fields that docker's first events had.
+fn in_version(event: &Event, version: (u32, u32)) -> Value {
+    let mut shown = json!(event);
+    if version < (1, 52) && matches!(event.kind.as_str(), "container" | "image") {
+        (shown["status"], shown["id"]) = (json!(event.action), json!(event.actor.id));
+        if let Some(image) = event.actor.attributes.get("image") {
+            shown["from"] = json!(image);
+        }
+    }
+    shown
 }
 
 #[cfg(test)]

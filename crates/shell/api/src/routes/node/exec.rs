@@ -1,6 +1,6 @@
-//! Programs that join a container, and clients at a container's own.
+//! Programs that join a container.
 //!
-//! Owns: `/exec`, and `attach`, `resize` and `exec` of `/containers`.
+//! Owns: `/exec`, and `resize` and `exec` of `/containers`.
 //! Does not know: how a program joins. Invariant: a program that a client starts is named in the
 //! log.
 
@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use engine::object::container_id_of;
 use engine::{Answer, ApiRequest};
+use keeper::Keeper;
 use membership::Node;
 use ports::runtime::{ContainerState, RuntimeError};
 use runtime::{Attach, ExecConfig, Reader, Writer};
@@ -15,7 +16,7 @@ use serde::Deserialize;
 use serde_json::json;
 use types::{ErrorCode, Fault};
 
-use super::containers::{find, find_running, is_named};
+use super::containers::{find, find_running, is_named, refuse_paused};
 use super::{about, fault};
 use crate::attached::{self, Keys, OnDisconnect};
 
@@ -51,9 +52,12 @@ struct ExecRequest {
     detach_keys: String,
 }
 
-pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> Answer {
+pub(crate) async fn create(keeper: Keeper, mut request: ApiRequest) -> Answer {
+    let node = keeper.node();
     let wanted: ExecRequest = request.json().await?;
-    let facts = find_running(&node, &request.parameter)?;
+    let facts = find_running(node, &request.parameter)?;
+    refuse_paused(&facts, "exec")?;
+    let action = action("exec_create", &wanted.cmd);
     Keys::parse(&wanted.detach_keys)?;
     let program = wanted.cmd.first().map(String::as_str).unwrap_or_default();
     about(&request, &format!("{}: {program}", facts.name));
@@ -68,7 +72,14 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> Answer {
         window: wanted.console_size,
     };
     let id = node.runtime.create_exec(&facts.id, config).map_err(|error| fault(&error))?;
+    keeper.events().container(&facts, &action, &[("execID", &id)]);
     Ok(engine::created(&json!({ "Id": id })))
+}
+
+/// The action of an event, which holds the command line.
+fn action(word: &str, args: &[String]) -> String {
+    let program = args.first().map_or("", String::as_str);
+    format!("{word}: {program} {}", args.get(1..).unwrap_or_default().join(" "))
 }
 
 #[derive(Default, Deserialize)]
@@ -78,13 +89,18 @@ struct Start {
     console_size: Option<(u16, u16)>,
 }
 
-pub(crate) async fn start(node: Arc<Node>, mut request: ApiRequest) -> Answer {
+pub(crate) async fn start(keeper: Keeper, mut request: ApiRequest) -> Answer {
+    let node = keeper.node();
     let start: Start = request.json().await?;
     let facts = node.runtime.exec(&request.parameter).map_err(|error| fault(&error))?;
     if facts.state != ContainerState::Created {
         let message = format!("exec command {} has already run", facts.id);
         return Err(Fault::new(ErrorCode::Conflict, message));
     }
+    let container = find_running(node, &facts.container)?;
+    refuse_paused(&container, "exec")?;
+    let action = action("exec_start", &facts.config.args);
+    keeper.events().container(&container, &action, &[("execID", &facts.id)]);
     let wanted = Attach {
         stdin: facts.config.stdin,
         stdout: true,
@@ -202,29 +218,11 @@ pub(crate) async fn resize(node: Arc<Node>, request: ApiRequest) -> Answer {
     Ok(engine::empty())
 }
 
-pub(crate) async fn resize_container(node: Arc<Node>, request: ApiRequest) -> Answer {
-    let (rows, columns) = window(&request)?;
-    let facts = find(&node, &request.parameter)?;
+pub(crate) async fn resize_container(keeper: Keeper, request: ApiRequest) -> Answer {
+    let (node, (rows, columns)) = (keeper.node(), window(&request)?);
+    let facts = find_running(node, &request.parameter)?;
     node.runtime.resize(&facts.id, rows, columns).await.map_err(|error| fault(&error))?;
+    let (height, width) = (rows.to_string(), columns.to_string());
+    keeper.events().container(&facts, "resize", &[("height", &height), ("width", &width)]);
     Ok(engine::empty())
-}
-
-/// Attaches a client to a running program. A client that comes late may miss output, as the program
-/// does not wait for it.
-pub(crate) async fn attach(node: Arc<Node>, mut request: ApiRequest) -> Answer {
-    let facts = find_running(&node, &request.parameter)?;
-    let flag = |name: &str| request.query.flag(name);
-    let follows = flag("stream");
-    let wanted = Attach {
-        stdin: follows && flag("stdin"),
-        stdout: flag("stdout"),
-        stderr: flag("stderr"),
-        recent: flag("logs"),
-        lossless: false,
-    };
-    let keys = Keys::parse(request.query.get("detachKeys"))?;
-    let tty = facts.tty;
-    let streams = node.runtime.attach(&facts.id, wanted).await;
-    let keys = if tty { keys } else { Keys::none() };
-    answer(&mut request, streams.map(Some), tty, (keys, OnDisconnect::GoesOn))
 }

@@ -17,9 +17,15 @@ use types::{ErrorCode, Fault, ImageName};
 
 use super::fault;
 use super::space::{self, Layers};
+use keeper::Keeper;
 use membership::Node;
 
 const FILTERS: &[&str] = &["before", "dangling", "label", "reference", "since", "until"];
+
+/// Emits an event of an image.
+pub(super) fn emit(keeper: &Keeper, action: &str, id: &str, name: &str) {
+    keeper.events().emit("image", action, id, &[("name", familiar(name))]);
+}
 
 fn names(list: &[String]) -> Vec<String> {
     list.iter().map(|name| familiar(name).to_owned()).collect()
@@ -138,11 +144,11 @@ fn bad_name(fault: Fault) -> Fault {
     Fault { message: format!("{BAD_NAME}: {}", fault.message), ..fault }
 }
 
-fn read_name(text: &str) -> Result<ImageName, Fault> {
+pub(super) fn read_name(text: &str) -> Result<ImageName, Fault> {
     ImageName::parse(text).map_err(bad_name)
 }
 
-async fn find(node: &Node, name: &str) -> Result<ImageRecord, Fault> {
+pub(super) async fn find(node: &Node, name: &str) -> Result<ImageRecord, Fault> {
     let found = node.runtime.find_image(name).await.map_err(|error| match error {
         RuntimeError::Invalid { .. } => bad_name(fault(&error)),
         error => fault(&error),
@@ -223,7 +229,7 @@ fn check_platform(node: &Node, request: &ApiRequest) -> Result<(), Fault> {
 }
 
 /// Written `linux/amd64`, or as docker's command writes it in JSON; without a variant any is meant.
-fn is_platform(text: &str, architecture: &str) -> bool {
+pub(super) fn is_platform(text: &str, architecture: &str) -> bool {
     let said: Value = serde_json::from_str(text).unwrap_or_default();
     let (os, wanted) = match (said["os"].as_str(), said["architecture"].as_str()) {
         (Some(os), Some(wanted)) => (os, wanted),
@@ -240,12 +246,15 @@ fn login(request: &ApiRequest) -> Option<RegistryAuth> {
     RegistryAuth::read(request.headers().get("x-registry-auth")?.as_bytes())
 }
 
-pub(crate) async fn pull(node: Arc<Node>, request: ApiRequest) -> Answer {
-    check_platform(&node, &request)?;
+pub(crate) async fn pull(keeper: Keeper, request: ApiRequest) -> Answer {
+    let node = keeper.node();
+    if !request.query.get("fromSrc").is_empty() {
+        return super::layers::import(keeper, request).await;
+    }
+    check_platform(node, &request)?;
     let (image, tag) = (request.query.get("fromImage"), request.query.get("tag"));
     if image.is_empty() {
-        let message = "images are not imported by this version: name one with fromImage";
-        return Err(Fault::new(ErrorCode::Unimplemented, message));
+        return Err(Fault::invalid("fromImage", "name an image, or an archive with fromSrc"));
     }
     let reference = match tag {
         "" => image.to_owned(),
@@ -262,7 +271,10 @@ pub(crate) async fn pull(node: Arc<Node>, request: ApiRequest) -> Answer {
             Ok(PullItem::Progress(step)) => {
                 vec![Progress::of(step.id, step.status, step.current, step.total)]
             }
-            Ok(PullItem::Done(record)) => pulled(&record, before.as_ref(), &shown),
+            Ok(PullItem::Done(record)) => {
+                emit(&keeper, "pull", &shown, &name.repository());
+                pulled(&record, before.as_ref(), &shown)
+            }
             Err(error) => vec![Progress::failed(fault(&error).to_string())],
         })
     });
@@ -278,8 +290,9 @@ fn pulled(record: &ImageRecord, before: Option<&String>, name: &str) -> Vec<Prog
     digest.into_iter().chain([Progress::status(format!("Status: {what} {name}"))]).collect()
 }
 
-pub(crate) async fn load(node: Arc<Node>, request: ApiRequest) -> Answer {
-    check_platform(&node, &request)?;
+pub(crate) async fn load(keeper: Keeper, request: ApiRequest) -> Answer {
+    let node = keeper.node();
+    check_platform(node, &request)?;
     // Progress is only for those who ask for it, as docker's.
     let quiet = request.query.get("quiet").is_empty() || request.query.flag("quiet");
     let broken = |error: Failure| std::io::Error::other(error);
@@ -302,7 +315,10 @@ pub(crate) async fn load(node: Arc<Node>, request: ApiRequest) -> Answer {
             Ok(PullItem::Progress(step)) => {
                 vec![Progress::of(step.id, step.status, step.current, step.total)]
             }
-            Ok(PullItem::Done(record)) => loaded(&record),
+            Ok(PullItem::Done(record)) => {
+                emit(&keeper, "load", &record.id, &record.id);
+                loaded(&record)
+            }
             Err(error) => vec![Progress::failed(fault(&error).to_string())],
         })
     });
@@ -323,8 +339,9 @@ fn loaded(record: &ImageRecord) -> Vec<Progress> {
 const CHUNKS_MAX: usize = 16;
 
 /// One image, or those that the query names.
-pub(crate) async fn save(node: Arc<Node>, request: ApiRequest) -> Answer {
-    check_platform(&node, &request)?;
+pub(crate) async fn save(keeper: Keeper, request: ApiRequest) -> Answer {
+    let node = keeper.node();
+    check_platform(node, &request)?;
     let mut names: Vec<String> = request.query.all("names").map(str::to_owned).collect();
     names.extend((!request.parameter.is_empty()).then(|| request.parameter.clone()));
     if names.is_empty() {
@@ -336,15 +353,22 @@ pub(crate) async fn save(node: Arc<Node>, request: ApiRequest) -> Answer {
         }
         error => fault(&error),
     })?;
+    for name in &names {
+        if let Ok(image) = find(node, name).await {
+            emit(&keeper, "save", &image.id, &image.id);
+        }
+    }
     Ok(engine::stream("application/x-tar", archive))
 }
 
-pub(crate) async fn tag(node: Arc<Node>, request: ApiRequest) -> Answer {
-    find(&node, &request.parameter).await?;
+pub(crate) async fn tag(keeper: Keeper, request: ApiRequest) -> Answer {
+    let node = keeper.node();
+    let image = find(node, &request.parameter).await?;
     let (repository, tag) = (request.query.get("repo"), request.query.get("tag"));
     let name = if tag.is_empty() { repository.to_owned() } else { format!("{repository}:{tag}") };
-    read_name(&name)?;
+    let whole_name = read_name(&name)?.to_string();
     node.runtime.tag_image(&request.parameter, &name).await.map_err(|error| fault(&error))?;
+    emit(&keeper, "tag", &image.id, &whole_name);
     let mut response = engine::empty();
     *response.status_mut() = http::StatusCode::CREATED;
     Ok(response)
@@ -359,9 +383,10 @@ fn removed(lines: &[String]) -> Vec<Value> {
     lines.iter().map(one).collect()
 }
 
-pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
-    check_platform(&node, &request)?;
-    find(&node, &request.parameter).await?;
+pub(crate) async fn remove(keeper: Keeper, request: ApiRequest) -> Answer {
+    let node = keeper.node();
+    check_platform(node, &request)?;
+    let image = find(node, &request.parameter).await?;
     let force = request.query.flag("force");
     let lines = node.runtime.remove_image(&request.parameter, force).await;
     let lines = lines.map_err(|error| match error {
@@ -369,10 +394,17 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
         RuntimeError::Invalid { problem, .. } => Fault::new(ErrorCode::Conflict, problem),
         error => fault(&error),
     })?;
+    for name in lines.iter().filter_map(|line| line.strip_prefix("Untagged: ")) {
+        emit(&keeper, "untag", &image.id, name);
+    }
+    if lines.iter().any(|line| line.starts_with("Deleted: ")) {
+        emit(&keeper, "delete", &image.id, &image.id);
+    }
     Ok(engine::json(&removed(&lines)))
 }
 
-pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
+    let node = keeper.node();
     let filters = request.query.filters(&["dangling"])?;
     let only_dangling = filters.flag("dangling")?.unwrap_or(true);
     let pruned = node.runtime.prune_images(!only_dangling).await;
@@ -380,6 +412,8 @@ pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> Answer {
     let report = json!({ "ImagesDeleted": removed(&lines), "SpaceReclaimed": bytes });
     let ids = lines.iter().filter_map(|line| line.strip_prefix("Deleted: "));
     let ids: Vec<String> = ids.map(str::to_owned).collect();
+    ids.iter().for_each(|id| emit(&keeper, "delete", id, id));
+    keeper.events().pruned("image", bytes);
     Ok(engine::pruned(&request, &ids, &report))
 }
 

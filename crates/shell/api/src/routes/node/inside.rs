@@ -16,18 +16,21 @@ use engine::{Answer, ApiRequest};
 use futures::{StreamExt, TryStreamExt};
 use http::{HeaderValue, Method};
 use http_body_util::BodyExt;
+use keeper::Keeper;
 use membership::Node;
 use runtime::{PathFacts, Usage};
 use serde_json::json;
 use types::Fault;
 
-use super::containers::{find, long_id};
+use super::containers::{find, find_running, long_id};
 use super::fault;
 
-pub(crate) async fn top(node: Arc<Node>, request: ApiRequest) -> Answer {
-    let facts = find(&node, &request.parameter)?;
+pub(crate) async fn top(keeper: Keeper, request: ApiRequest) -> Answer {
+    let node = keeper.node();
+    let facts = find_running(node, &request.parameter)?;
     let listed = node.runtime.processes(&facts.id, request.query.get("ps_args")).await;
     let listed = listed.map_err(|error| fault(&error))?;
+    keeper.events().container(&facts, "top", &[]);
     Ok(engine::json(&json!({ "Titles": listed.titles, "Processes": listed.rows })))
 }
 
@@ -139,14 +142,16 @@ fn cpu(usage: &Usage) -> Cpu {
 }
 
 /// An archive of a path; of `HEAD` only what is there, which a header says.
-pub(crate) async fn copy_out(node: Arc<Node>, request: ApiRequest) -> Answer {
-    let facts = find(&node, &request.parameter)?;
+pub(crate) async fn copy_out(keeper: Keeper, request: ApiRequest) -> Answer {
+    let node = keeper.node();
+    let facts = find(node, &request.parameter)?;
     let path = request.query.get("path").to_owned();
     let found = node.runtime.path_facts(&facts.id, &path).await.map_err(|error| fault(&error))?;
     let mut response = match *request.method() == Method::HEAD {
         true => engine::empty(),
         false => {
             let archive = node.runtime.copy_out(&facts.id, &path).await;
+            keeper.events().container(&facts, "archive-path", &[]);
             engine::stream("application/x-tar", archive.map_err(|error| fault(&error))?)
         }
     };
@@ -182,14 +187,16 @@ fn go_mode(mode: u32) -> u32 {
     special.fold(kind | mode & 0o777, |all, (_, bit)| all | 1 << bit)
 }
 
-pub(crate) async fn copy_in(node: Arc<Node>, request: ApiRequest) -> Answer {
-    let facts = find(&node, &request.parameter)?;
+pub(crate) async fn copy_in(keeper: Keeper, request: ApiRequest) -> Answer {
+    let node = keeper.node();
+    let facts = find(node, &request.parameter)?;
     let path = request.query.get("path").to_owned();
     let own = request.query.flag("copyUIDGID");
     let body = request.into_body().into_data_stream();
     let archive = body.map_err(std::io::Error::other);
     let copied = node.runtime.copy_in(&facts.id, &path, own, Box::pin(archive)).await;
     copied.map_err(|error| fault(&error))?;
+    keeper.events().container(&facts, "extract-to-dir", &[]);
     Ok(engine::empty())
 }
 

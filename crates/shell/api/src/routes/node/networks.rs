@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use engine::object::create::EndpointSettings;
 use engine::object::{Connect, Container, Disconnect, Network, NetworkRequest, TunnelStatus};
 use engine::{Answer, ApiRequest, Query, escaped};
 use http::{HeaderMap, Method};
@@ -14,6 +15,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use types::{ErrorCode, Fault, NetworkId};
 
+use keeper::Keeper;
 use membership::Node;
 use node_network::{NetworkContainer, NetworkFilter, NetworkView, TunnelTo, Wishes};
 
@@ -201,7 +203,9 @@ pub(crate) async fn create(server: Server, mut request: ApiRequest) -> Answer {
         return server.ask(&cluster, question, body, request.headers()).await;
     }
     let spec = wanted.spec()?;
+    let (name, driver) = (spec.name.clone(), spec.driver.name());
     let id = finish(async move { node.create_network(spec).await }).await?.to_string();
+    emit(&server, "create", &id, (&name, driver));
     Ok(engine::created(&json!({ "Id": id, "Warning": "" })))
 }
 
@@ -214,7 +218,9 @@ pub(crate) async fn remove(server: Server, request: ApiRequest) -> Answer {
                 return Err(Fault::new(ErrorCode::PermissionDenied, message(&network.name)));
             }
             let node = Arc::clone(server.node());
-            finish(async move { node.network().remove(&network.id).await }).await?;
+            let id = network.id.clone();
+            finish(async move { node.network().remove(&id).await }).await?;
+            emit(&server, "destroy", &network.id, (&network.name, &network.driver));
             Ok(engine::no_content())
         }
         KnownNetwork::Cluster(network) => {
@@ -251,7 +257,12 @@ struct PruneReport {
 pub(crate) async fn prune(server: Server, request: ApiRequest) -> Answer {
     let filter = prune_filter(&request.query, server.node().now())?;
     let node = Arc::clone(server.node());
+    let before = node.network().list(&NetworkFilter::default());
     let mut names = finish(async move { node.network().prune(&filter).await }).await?;
+    for gone in before.iter().map(shown).filter(|one| names.contains(&one.name)) {
+        emit(&server, "destroy", &gone.id, (&gone.name, &gone.driver));
+    }
+    server.keeper().events().pruned("network", 0);
     let path = format!("/networks/prune?filters={}", escaped(request.query.get("filters")));
     let there =
         of_cluster::<PruneReport>(&server, (Method::POST, &path), request.headers()).await?;
@@ -265,19 +276,43 @@ fn container(node: &Node, text: &str) -> String {
     super::containers::find(node, text).map_or_else(|_| text.to_owned(), |found| found.id)
 }
 
-pub(crate) async fn connect(node: Arc<Node>, mut request: ApiRequest) -> Answer {
-    let Connect { container: name, endpoint_config } = request.json().await?;
-    endpoint_config.refuse_absent()?;
-    let (addresses, aliases) = (endpoint_config.ipam_config, endpoint_config.aliases);
-    let wishes = Wishes::parse(&addresses.ipv4_address, &addresses.ipv6_address, aliases)?;
-    let (network, container) = (request.parameter.clone(), container(&node, &name));
-    finish(async move { node.connect_network(&network, &container, wishes).await }).await?;
-    Ok(engine::empty())
+/// Emits an event of one of the node's own networks; managers tell those of the cluster's.
+fn emit(server: &Server, action: &str, id: &str, (name, driver): (&str, &str)) {
+    server.keeper().events().emit("network", action, id, &[("name", name), ("type", driver)]);
 }
 
-pub(crate) async fn disconnect(node: Arc<Node>, mut request: ApiRequest) -> Answer {
+/// The body of `connect`, with all that a standalone container can have.
+#[derive(Default, serde::Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct ConnectStandalone {
+    endpoint_config: EndpointSettings,
+}
+
+pub(crate) async fn connect(keeper: Keeper, mut request: ApiRequest) -> Answer {
+    let body = request.document().await?;
+    let Connect { container: name, endpoint_config } = engine::of_value(body.clone())?;
+    let (network, id) = (request.parameter, container(keeper.node(), &name));
+    let connected = finish(async move {
+        if let Some(container) = keeper.get(&id) {
+            let ConnectStandalone { endpoint_config } = engine::of_value(body)?;
+            return keeper.connect(&container, &network, endpoint_config).await;
+        }
+        endpoint_config.refuse_absent()?;
+        let (addresses, aliases) = (endpoint_config.ipam_config, endpoint_config.aliases);
+        let wishes = Wishes::parse(&addresses.ipv4_address, &addresses.ipv6_address, aliases)?;
+        keeper.node().connect_network(&network, &id, wishes).await
+    });
+    connected.await.map(|()| engine::empty())
+}
+
+pub(crate) async fn disconnect(keeper: Keeper, mut request: ApiRequest) -> Answer {
     let Disconnect { container: name, force } = request.json().await?;
-    let (network, container) = (request.parameter.clone(), container(&node, &name));
-    finish(async move { node.disconnect_network(&network, &container, force).await }).await?;
-    Ok(engine::empty())
+    let (network, id) = (request.parameter, container(keeper.node(), &name));
+    let disconnected = finish(async move {
+        match keeper.get(&id) {
+            Some(container) => keeper.disconnect(&container, &network).await,
+            None => keeper.node().disconnect_network(&network, &id, force).await,
+        }
+    });
+    disconnected.await.map(|()| engine::empty())
 }

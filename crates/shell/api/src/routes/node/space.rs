@@ -5,10 +5,10 @@
 //! it; what can be reclaimed is never more than there is.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use engine::object::ImageSummary;
 use engine::{Answer, ApiRequest};
+use keeper::Keeper;
 use membership::Node;
 use serde_json::{Value, json};
 use types::{ErrorCode, Fault};
@@ -22,7 +22,8 @@ pub(crate) type Layers = BTreeMap<String, Vec<(String, u64)>>;
 /// Docker's words for what can be asked for.
 const KINDS: [&str; 4] = ["container", "image", "volume", "build-cache"];
 
-pub(crate) async fn disk_usage(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn disk_usage(keeper: Keeper, request: ApiRequest) -> Answer {
+    let node = keeper.node();
     let wanted: Vec<&str> = request.query.all("type").collect();
     if let Some(kind) = wanted.iter().find(|kind| !KINDS.contains(kind)) {
         let fault = Fault::new(ErrorCode::Invalid, format!("unknown object type: {kind}"));
@@ -36,7 +37,7 @@ pub(crate) async fn disk_usage(node: Arc<Node>, request: ApiRequest) -> Answer {
         Form { old: !is_new || request.query.get("verbose").is_empty(), new: is_new, verbose };
     let mut shown = json!({});
     if wants("image") {
-        let (mut images, layers) = (images::summaries(&node).await?, images::layers(&node).await?);
+        let (mut images, layers) = (images::summaries(node).await?, images::layers(node).await?);
         add_shared(&mut images, &layers);
         let usage = usage_of_images(&images, &layers);
         if form.old {
@@ -45,14 +46,16 @@ pub(crate) async fn disk_usage(node: Arc<Node>, request: ApiRequest) -> Answer {
         form.add(&mut shown, "Image", json!(images), usage);
     }
     if wants("container") {
-        let all = node.runtime.containers();
-        let running = all.iter().filter(|one| super::system::is_running(&one.state)).count();
-        let usage = Usage { count: all.len(), active: running, ..Usage::default() };
-        let all: Vec<_> = all.iter().map(containers::summary).collect();
+        let all = containers::list::with_sizes(&keeper).await;
+        let mut usage = Usage::default();
+        for (one, is_active) in &all {
+            usage.add(one["SizeRw"].as_u64().unwrap_or(0), *is_active);
+        }
+        let all: Vec<Value> = all.into_iter().map(|(one, _)| one).collect();
         form.add(&mut shown, "Container", json!(all), usage);
     }
     if wants("volume") {
-        let (all, usage) = volumes(&node).await?;
+        let (all, usage) = volumes(node).await?;
         form.add(&mut shown, "Volume", json!(all), usage);
     }
     if wants("build-cache") {
@@ -69,10 +72,7 @@ async fn volumes(node: &Node) -> Result<(Vec<Value>, Usage), Fault> {
         let mut shown = volumes::shown(node, &volume);
         shown["UsageData"] = json!({ "RefCount": u8::from(is_used), "Size": size });
         all.push(shown);
-        usage.count += 1;
-        usage.active += usize::from(is_used);
-        usage.total += size;
-        usage.free += if is_used { 0 } else { size };
+        usage.add(size, is_used);
     }
     Ok((all, usage))
 }
@@ -85,6 +85,15 @@ struct Usage {
     /// Bytes, and those of them that nothing uses.
     total: u64,
     free: u64,
+}
+
+impl Usage {
+    fn add(&mut self, size: u64, is_used: bool) {
+        self.count += 1;
+        self.active += usize::from(is_used);
+        self.total += size;
+        self.free += if is_used { 0 } else { size };
+    }
 }
 
 #[derive(Clone, Copy)]

@@ -107,6 +107,7 @@ pub(crate) async fn version(node: Arc<Node>, _: ApiRequest) -> Answer {
 pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> Answer {
     let containers = node.runtime.containers();
     let running = containers.iter().filter(|one| is_running(&one.state)).count() as u64;
+    let paused = containers.iter().filter(|one| one.paused).count() as u64;
     let machine = &node.machine;
     let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
     let (swarm, warnings) = swarm(&node).await;
@@ -114,7 +115,8 @@ pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> Answer {
     Ok(engine::json(&Info {
         id: node.options.id.clone(),
         containers: containers.len() as u64,
-        containers_running: running,
+        containers_running: running.saturating_sub(paused),
+        containers_paused: paused,
         containers_stopped: containers.len() as u64 - running,
         images: images::count(&node).await,
         driver: "overlay2".into(),
@@ -226,9 +228,6 @@ pub(crate) async fn no_plugins(_: Arc<Node>, _: ApiRequest) -> Answer {
 
 /// `docker system prune` asks for each kind. Containers of tasks are the cluster's to remove.
 pub(crate) async fn nothing_pruned(_: Arc<Node>, request: ApiRequest) -> Answer {
-    let report = json!({
-        "CachesDeleted": null, "ContainersDeleted": null,
-        "SpaceReclaimed": 0,
-    });
+    let report = json!({ "CachesDeleted": null, "SpaceReclaimed": 0 });
     Ok(engine::pruned(&request, &[], &report))
 }

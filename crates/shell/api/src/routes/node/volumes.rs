@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use engine::{Answer, ApiRequest};
+use keeper::Keeper;
 use membership::Node;
 use runtime::Volume;
 use serde::Deserialize;
@@ -100,7 +101,8 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
 }
 
 /// As docker's: those without a name, unless all are wanted, as clients before 1.42 do.
-pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> Answer {
+pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
+    let node = keeper.node();
     let filters = request.query.filters(PRUNE_FILTERS)?;
     let all = filters.flag("all")?.unwrap_or(false) || request.version() < (1, 42);
     let (mut removed, mut bytes) = (Vec::new(), 0);
@@ -115,6 +117,7 @@ pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> Answer {
             bytes += size;
         }
     }
+    keeper.events().pruned("volume", bytes);
     let report = json!({ "VolumesDeleted": removed, "SpaceReclaimed": bytes });
     Ok(engine::pruned(&request, &removed, &report))
 }

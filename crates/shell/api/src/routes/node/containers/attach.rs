@@ -1,0 +1,94 @@
+//! A client at the streams of a container's own program.
+//!
+//! Owns: the replay of its logs, and waiting for its start. Does not know: the shim.
+//! Invariant: a client that attaches before the start misses no byte.
+
+use std::convert::Infallible;
+use std::future::ready;
+
+use bytes::Bytes;
+use engine::{Answer, ApiRequest, Stream};
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt};
+use keeper::{Keeper, find};
+use ports::runtime::{LogOptions, LogStream, Runtime};
+use runtime::{Attach, ContainerFacts, Reader, Writer};
+use tokio::io::AsyncWriteExt;
+use types::Fault;
+
+use super::{find_running, refuse_paused};
+use crate::attached::{self, Keys, OnDisconnect};
+use crate::routes::node::system::is_running;
+use crate::routes::{fault, finish};
+
+type Streams = BoxFuture<'static, Option<(Reader, Writer)>>;
+
+pub(crate) async fn streams(keeper: Keeper, mut request: ApiRequest) -> Answer {
+    let facts = find(keeper.node(), &request.parameter)?;
+    refuse_paused(&facts, "attach")?;
+    let keys = Keys::parse(request.query.get("detachKeys"))?;
+    let flag = |name: &str| request.query.flag(name);
+    let (follows, tty) = (flag("stream"), facts.tty);
+    // Only the shim can join past and coming output without a gap.
+    let recent = flag("logs") && follows && is_running(&facts.state);
+    let wanted = Attach {
+        stdin: follows && flag("stdin"),
+        stdout: flag("stdout"),
+        stderr: flag("stderr"),
+        recent,
+        // A service must not wait for somebody who looks on.
+        lossless: facts.standalone,
+    };
+    let mut past = futures::stream::empty().boxed();
+    if flag("logs") && !recent && facts.started_at.is_some() {
+        past = replay(&keeper, &facts, wanted);
+    }
+    keeper.events().container(&facts, "attach", &[]);
+    let live = match follows {
+        true => finish(live(keeper, facts.id, wanted)).await?,
+        false => ready(None).boxed(),
+    };
+    let kind = engine::output_kind(tty);
+    let Some(hijack) = request.hijack() else {
+        let live = live.into_stream().filter_map(ready);
+        let live = live.flat_map(move |(reader, _)| attached::output(reader, tty));
+        return Ok(engine::stream(kind, past.map(Ok::<_, Infallible>).chain(live)));
+    };
+    let (response, taken) = hijack.grant(kind);
+    tokio::spawn(async move {
+        let mut client = taken.await?;
+        while let Some(bytes) = past.next().await {
+            client.write_all(&bytes).await.ok()?;
+        }
+        let Some(streams) = live.await else { return client.shutdown().await.ok() };
+        let keys = if tty { keys } else { Keys::none() };
+        attached::join(client, streams, tty, keys, OnDisconnect::GoesOn).await;
+        Some(())
+    });
+    Ok(response)
+}
+
+async fn live(keeper: Keeper, id: String, wanted: Attach) -> Result<Streams, Fault> {
+    if let Some(container) = keeper.get(&id) {
+        return Ok(keeper.attach(&container, wanted).await?.map(Result::ok).boxed());
+    }
+    find_running(keeper.node(), &id)?;
+    let streams = keeper.node().runtime.attach(&id, wanted).await.map_err(|error| fault(&error))?;
+    Ok(ready(Some(streams)).boxed())
+}
+
+/// The logs until now.
+fn replay(keeper: &Keeper, facts: &ContainerFacts, wanted: Attach) -> BoxStream<'static, Bytes> {
+    let (node, tty) = (keeper.node(), facts.tty);
+    let options = LogOptions { until: Some(node.now() + base::Millis(1)), ..LogOptions::default() };
+    let lines = node.runtime.logs(&facts.id, options).filter_map(move |line| async move {
+        let line = line.ok()?;
+        let (stream, is_wanted) = match line.stream {
+            LogStream::Stdout => (Stream::Stdout, wanted.stdout),
+            LogStream::Stderr => (Stream::Stderr, wanted.stderr),
+        };
+        is_wanted.then(|| engine::output(tty, stream, &[&line.data]))
+    });
+    lines.boxed()
+}

@@ -1,0 +1,248 @@
+//! Requests that make, change and remove containers.
+//!
+//! Owns: their queries and statuses. Does not know: how the keeper carries them out.
+//! Invariant: a task's container can be stopped, killed and waited for; the rest is its service's.
+
+use std::sync::Arc;
+
+use base::Millis;
+use engine::object::create::CreateRequest;
+use engine::{Answer, ApiRequest, Body};
+use http::{Response, StatusCode};
+use keeper::request::{grace_of, parse_signal};
+use keeper::{Goal, Keeper, Standalone, StopOptions, WaitCondition, during, find};
+use membership::Node;
+use ports::runtime::{ContainerState, Runtime, RuntimeError};
+use serde_json::json;
+use types::{ErrorCode, Fault, Platform, limits};
+
+use super::{find_running, long_id};
+use crate::routes::cluster::networks::prune_filter;
+use crate::routes::node::images;
+use crate::routes::node::system::is_running;
+use crate::routes::{fault, finish};
+use crate::server::about;
+
+/// The container that a command for standalone ones names.
+fn standalone(keeper: &Keeper, name: &str) -> Result<Arc<Standalone>, Fault> {
+    let facts = find(keeper.node(), name)?;
+    keeper.get(&facts.id).ok_or_else(|| match facts.standalone {
+        // It is being made or removed.
+        true => Fault::new(ErrorCode::NotFound, format!("No such container: {name}")),
+        false => {
+            let name = &facts.name;
+            let message = format!("container {name} belongs to a task: change its service instead");
+            Fault::new(ErrorCode::Conflict, message)
+        }
+    })
+}
+
+pub(crate) async fn create(keeper: Keeper, mut request: ApiRequest) -> Answer {
+    let name = request.query.get("name").to_owned();
+    about(&request, &name);
+    let wanted = CreateRequest::parse(request.document().await?)?;
+    check_platform(keeper.node(), &wanted.config.image, request.query.get("platform")).await?;
+    let (id, warnings) = finish(async move { keeper.create(&name, wanted).await }).await?;
+    about(&request, &id);
+    Ok(engine::created(&json!({ "Id": id, "Warnings": warnings })))
+}
+
+async fn check_platform(node: &Node, image: &str, platform: &str) -> Result<(), Fault> {
+    if platform.is_empty() {
+        return Ok(());
+    }
+    let found = images::find(node, image).await?;
+    if images::is_platform(platform, Platform::normal_architecture(&found.architecture)) {
+        return Ok(());
+    }
+    let name = images::read_name(image)?.to_string();
+    let message = format!(
+        "image with reference {} was found but does not provide the specified platform ({platform})",
+        engine::object::familiar(&name)
+    );
+    Err(Fault::new(ErrorCode::NotFound, message))
+}
+
+/// 204, or 304 where there was nothing to do.
+fn status_of(changed: bool) -> Response<Body> {
+    let mut response = engine::no_content();
+    if !changed {
+        *response.status_mut() = StatusCode::NOT_MODIFIED;
+    }
+    response
+}
+
+pub(crate) async fn start(keeper: Keeper, request: ApiRequest) -> Answer {
+    if !request.query.get("checkpoint").is_empty() {
+        return Err(Fault::invalid("checkpoint", "checkpoints are not supported"));
+    }
+    let container = standalone(&keeper, &request.parameter)?;
+    finish(async move { keeper.start(&container).await }).await.map(status_of)
+}
+
+fn signal_of(request: &ApiRequest) -> Result<Option<i32>, Fault> {
+    let name = request.query.get("signal");
+    (!name.is_empty()).then(|| parse_signal(name)).transpose()
+}
+
+fn stop_options(request: &ApiRequest) -> Result<StopOptions, Fault> {
+    Ok(StopOptions { signal: signal_of(request)?, grace: request.query.number("t")?.map(grace_of) })
+}
+
+pub(crate) async fn stop(keeper: Keeper, request: ApiRequest) -> Answer {
+    let facts = find(keeper.node(), &request.parameter)?;
+    let step = format!("cannot stop container: {}", request.parameter);
+    let stopped = finish(async move {
+        let options = stop_options(&request)?;
+        if let Some(container) = keeper.get(&facts.id) {
+            return keeper.stop(&container, options).await;
+        }
+        if is_running(&facts.state) {
+            stop_task(keeper.node(), &facts.id, options).await.map_err(|error| fault(&error))?;
+            keeper.events().container(&facts, "stop", &[]);
+        }
+        Ok(is_running(&facts.state))
+    });
+    stopped.await.map(status_of).map_err(during(&step))
+}
+
+/// The service starts another one, as docker's do.
+async fn stop_task(node: &Node, id: &str, options: StopOptions) -> Result<(), RuntimeError> {
+    let grace = options.grace.unwrap_or(limits::STOP_GRACE_DEFAULT);
+    let Some(signal) = options.signal else { return node.runtime.stop(id, grace).await };
+    node.runtime.signal(id, signal).await?;
+    match tokio::time::timeout(grace.as_duration(), node.runtime.wait(id)).await {
+        Ok(ended) => ended.map(drop),
+        Err(_) => node.runtime.stop(id, Millis::ZERO).await,
+    }
+}
+
+pub(crate) async fn restart(keeper: Keeper, request: ApiRequest) -> Answer {
+    let container = standalone(&keeper, &request.parameter)?;
+    let step = format!("Cannot restart container {}", request.parameter);
+    let options = stop_options(&request).map_err(during(&step))?;
+    finish(async move { keeper.restart(&container, options).await })
+        .await
+        .map_err(during(&step))?;
+    Ok(engine::no_content())
+}
+
+pub(crate) async fn kill(keeper: Keeper, request: ApiRequest) -> Answer {
+    let step = format!("cannot kill container: {}", request.parameter);
+    let killed = finish(async move {
+        let (node, signal) = (keeper.node(), signal_of(&request)?.unwrap_or(nix::libc::SIGKILL));
+        if let Some(container) = keeper.get(&find(node, &request.parameter)?.id) {
+            return keeper.kill(&container, signal).await;
+        }
+        let facts = find_running(node, &request.parameter)?;
+        keeper.events().container(&facts, "kill", &[("signal", &signal.to_string())]);
+        node.runtime.signal(&facts.id, signal).await.map_err(|error| fault(&error))
+    });
+    killed.await.map(|()| engine::no_content()).map_err(during(&step))
+}
+
+pub(crate) async fn pause(keeper: Keeper, request: ApiRequest) -> Answer {
+    let container = standalone(&keeper, &request.parameter)?;
+    finish(async move { keeper.pause(&container).await }).await?;
+    Ok(engine::no_content())
+}
+
+pub(crate) async fn unpause(keeper: Keeper, request: ApiRequest) -> Answer {
+    let container = standalone(&keeper, &request.parameter)?;
+    finish(async move { keeper.unpause(&container).await }).await?;
+    Ok(engine::no_content())
+}
+
+pub(crate) async fn rename(keeper: Keeper, request: ApiRequest) -> Answer {
+    let container = standalone(&keeper, &request.parameter)?;
+    let name = request.query.get("name").to_owned();
+    finish(async move { keeper.rename(&container, &name).await }).await?;
+    Ok(engine::no_content())
+}
+
+pub(crate) async fn update(keeper: Keeper, mut request: ApiRequest) -> Answer {
+    let change = request.json().await?;
+    let container = standalone(&keeper, &request.parameter)?;
+    let warnings = finish(async move { keeper.update(&container, change).await }).await?;
+    Ok(engine::json(&json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) })))
+}
+
+pub(crate) async fn wait(keeper: Keeper, request: ApiRequest) -> Answer {
+    let facts = find(keeper.node(), &request.parameter)?;
+    let condition = match request.query.get("condition") {
+        "" | "not-running" => WaitCondition::NotRunning,
+        "next-exit" => WaitCondition::NextExit,
+        "removed" => WaitCondition::Removed,
+        other => {
+            return Err(Fault::new(ErrorCode::Invalid, format!("invalid condition: \"{other}\"")));
+        }
+    };
+    let end = keeper.get(&facts.id).map(|container| Keeper::wait(container, condition));
+    // The head is sent at once: docker's command starts a container only after that.
+    let ended = futures::stream::once(async move {
+        let (code, fault) = match (end, facts.state) {
+            (Some(end), _) => end.await,
+            (None, ContainerState::Exited(exit)) => (exit.code, None),
+            (None, _) => match keeper.node().runtime.wait(&facts.id).await {
+                Ok(ContainerState::Exited(exit)) => (exit.code, None),
+                _ => (LOST_CODE, None),
+            },
+        };
+        match fault {
+            Some(fault) => json!({ "StatusCode": code, "Error": { "Message": fault.to_string() } }),
+            None => json!({ "StatusCode": code }),
+        }
+    });
+    Ok(engine::lines(ended))
+}
+
+pub(crate) async fn remove(keeper: Keeper, request: ApiRequest) -> Answer {
+    let (name, query) = (request.parameter, request.query);
+    let removed = finish(async move {
+        if query.flag("link") {
+            let link = name.trim_start_matches('/').split_once('/');
+            let (owner, alias) = link.ok_or_else(|| Fault::invalid("link", "write /NAME/ALIAS"))?;
+            return keeper.unlink(&*standalone(&keeper, owner)?, alias).await;
+        }
+        let container = standalone(&keeper, &name)?;
+        let goal = if query.flag("v") { Goal::RemovedWithVolumes } else { Goal::Removed };
+        match query.flag("force") {
+            true => keeper.kill_and_remove(&container, goal).await,
+            false => keeper.remove(&container, goal).await,
+        }
+    });
+    removed.await.map(|()| engine::no_content())
+}
+
+pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
+    let filter = prune_filter(&request.query, keeper.node().now())?;
+    let pruned = finish(async move {
+        let (runtime, mut ids, mut bytes) = (&keeper.node().runtime, Vec::new(), 0);
+        for facts in runtime.containers() {
+            let Some(container) = keeper.get(&facts.id) else { continue };
+            if is_running(&facts.state) || !filter.takes(&facts.labels, facts.created) {
+                continue;
+            }
+            let size = runtime.layer_size(&facts.id).await;
+            // One that restarts, or was started meanwhile, stays.
+            if keeper.remove(&container, Goal::Removed).await.is_ok() {
+                ids.push(long_id(&facts));
+                bytes += size;
+            }
+        }
+        keeper.events().pruned("container", bytes);
+        Ok((ids, bytes))
+    });
+    let (ids, bytes) = pruned.await?;
+    let deleted = (!ids.is_empty()).then_some(&ids);
+    let report = json!({ "ContainersDeleted": deleted, "SpaceReclaimed": bytes });
+    Ok(engine::pruned(&request, &ids, &report))
+}
+
+pub(crate) async fn halt_all(keeper: Keeper, _: ApiRequest) -> Answer {
+    finish(async move { keeper.halt_all().await }).await?;
+    Ok(engine::no_content())
+}
+
+/// Of a task's container whose end nobody saw.
+const LOST_CODE: i32 = 137;

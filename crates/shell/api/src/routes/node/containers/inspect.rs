@@ -1,0 +1,217 @@
+//! `inspect` of a container.
+//!
+//! Owns: its JSON in each version of the API. Does not know: how settings are stored.
+//! Invariant: a standalone container shows its request, with the defaults filled in.
+
+use base::Timestamp;
+use engine::object::add_settings;
+use engine::object::create::EndpointSettings;
+use engine::{Answer, ApiRequest};
+use keeper::{Keeper, Link, Settings, find};
+use membership::Node;
+use runtime::{ContainerFacts, HealthReport, MountFacts};
+use serde_json::{Map, Value, json};
+use types::{Fault, TaskId};
+
+use super::long_id;
+use super::view::{ContainerView, NEVER, endpoint};
+use crate::routes::fault;
+use crate::server::cluster_of;
+
+pub(crate) async fn get(keeper: Keeper, request: ApiRequest) -> Answer {
+    let node = keeper.node();
+    let view = ContainerView::new(&keeper, find(node, &request.parameter)?);
+    let facts = &view.facts;
+    let mut shown = json!({
+        "Id": long_id(facts),
+        "Created": facts.created.to_string(),
+        "Path": facts.command.first(),
+        "Args": facts.command.get(1..).unwrap_or_default(),
+        "State": view.state(),
+        "Image": facts.image_id,
+        "ResolvConfPath": "",
+        "HostnamePath": "",
+        "HostsPath": "",
+        "LogPath": "",
+        "Name": format!("/{}", facts.name),
+        "RestartCount": 0,
+        "Driver": "overlay2",
+        "Platform": "linux",
+        "MountLabel": "",
+        "ProcessLabel": "",
+        "AppArmorProfile": "",
+        "ExecIDs": (!facts.exec_ids.is_empty()).then_some(&facts.exec_ids),
+        "HostConfig": {},
+        "GraphDriver": { "Data": null, "Name": "overlay2" },
+        "Mounts": view.mounts(node).await,
+        "Config": {},
+        "NetworkSettings": network_settings(&view),
+    });
+    if let Some(health) = health(&view) {
+        shown["State"]["Health"] = health;
+    }
+    add_paths(node, &view, &mut shown);
+    match &view.settings {
+        Some(settings) => add_request(node, settings, &mut shown),
+        None => {
+            add_configuration(node, &view, &mut shown).await?;
+            add_task(node, facts, &mut shown).await;
+        }
+    }
+    if request.query.flag("size") {
+        view.add_sizes(node, &mut shown).await;
+    }
+    if request.version() < (1, 52) {
+        add_older_fields(&view, request.version(), &mut shown["NetworkSettings"]);
+    }
+    Ok(engine::json(&shown))
+}
+
+fn network_settings(view: &ContainerView) -> Value {
+    let binding =
+        |(host, port): &(String, u16)| json!({ "HostIp": host, "HostPort": port.to_string() });
+    let mut ports = Map::new();
+    for ((port, protocol), bindings) in view.ports() {
+        let bindings: Vec<Value> = bindings.iter().map(binding).collect();
+        let bindings = (!bindings.is_empty()).then_some(bindings);
+        ports.insert(format!("{port}/{}", protocol.name()), json!(bindings));
+    }
+    let network = view.network.as_ref();
+    json!({
+        "SandboxID": network.map(|_| long_id(&view.facts)).unwrap_or_default(),
+        "SandboxKey": network.map(|all| all.netns.to_string_lossy()).unwrap_or_default(),
+        "Ports": ports,
+        "Networks": view.networks(),
+    })
+}
+
+/// Older clients read the addresses on `bridge` at the top, and the short id among the aliases.
+fn add_older_fields(view: &ContainerView, version: (u32, u32), shown: &mut Value) {
+    let bridge = shown["Networks"].get("bridge").cloned();
+    let bridge = bridge.unwrap_or_else(|| endpoint(&EndpointSettings::default(), None));
+    let of_v4 = ["EndpointID", "MacAddress", "Gateway", "IPAddress", "IPPrefixLen"];
+    let of_v6 = ["IPv6Gateway", "GlobalIPv6Address", "GlobalIPv6PrefixLen"];
+    for name in of_v4.into_iter().chain(of_v6) {
+        shown[name] = bridge[name].clone();
+    }
+    let networks = shown["Networks"].as_object_mut().filter(|_| version < (1, 45));
+    for network in networks.into_iter().flat_map(Map::values_mut) {
+        if !network["DNSNames"].is_null() {
+            let mut aliases = network["Aliases"].as_array().cloned().unwrap_or_default();
+            aliases.push(json!(long_id(&view.facts)[..12]));
+            network["Aliases"] = json!(aliases);
+        }
+    }
+}
+
+/// The files are there from the first start on.
+fn add_paths(node: &Node, view: &ContainerView, shown: &mut Value) {
+    let (facts, settings) = (&view.facts, view.settings.as_deref());
+    if settings.is_some_and(|settings| settings.record.run == 0) {
+        return;
+    }
+    let other = settings.and_then(Settings::network_of).and_then(|name| find(node, name).ok());
+    let dir = &other.as_ref().unwrap_or(facts).dir;
+    for (field, name) in
+        [("ResolvConfPath", "resolv.conf"), ("HostnamePath", "hostname"), ("HostsPath", "hosts")]
+    {
+        shown[field] = json!(dir.join(name).to_string_lossy());
+    }
+    if settings.is_none_or(|all| all.host.log_config.driver == "json-file" && facts.run > 0) {
+        shown["LogPath"] = json!(facts.log_path.to_string_lossy());
+    }
+}
+
+fn add_request(node: &Node, settings: &Settings, shown: &mut Value) {
+    shown["RestartCount"] = json!(settings.record.restarts);
+    (shown["Config"], shown["HostConfig"]) = (json!(settings.config), json!(settings.host));
+    let link = |link: &Link| {
+        let other = node.runtime.facts(&link.container)?;
+        Some(format!("/{}:/{}/{}", other.name, settings.name, link.alias))
+    };
+    let links: Vec<String> = settings.links.iter().filter_map(link).collect();
+    shown["HostConfig"]["Links"] = json!((!links.is_empty()).then_some(links));
+}
+
+/// Adds the settings that a worker knows of a task: those of its OCI configuration.
+async fn add_configuration(
+    node: &Node,
+    view: &ContainerView,
+    shown: &mut Value,
+) -> Result<(), Fault> {
+    let facts = &view.facts;
+    let spec = node.runtime.configuration(&facts.id).await.map_err(|error| fault(&error))?;
+    let (process, resources) = (&spec["process"], &spec["linux"]["resources"]);
+    if let Some([path, args @ ..]) = process["args"].as_array().map(Vec::as_slice) {
+        (shown["Path"], shown["Args"]) = (path.clone(), json!(args));
+    }
+    let facts_of_mounts = node.runtime.mounts(&facts.id).await.map_err(|error| fault(&error))?;
+    shown["HostConfig"] = json!({
+        "NetworkMode": "default",
+        "Mounts": facts_of_mounts.iter().map(wanted_mount).collect::<Vec<_>>(),
+        "ReadonlyRootfs": spec["root"]["readonly"].as_bool().unwrap_or(false),
+        "RestartPolicy": { "Name": "", "MaximumRetryCount": 0 },
+        "LogConfig": { "Type": "json-file", "Config": {} },
+        "Memory": resources["memory"]["limit"].as_i64().unwrap_or(0),
+        "MemorySwap": resources["memory"]["swap"].as_i64().unwrap_or(0),
+        "CpuShares": resources["cpu"]["shares"].as_u64().unwrap_or(0),
+        "PidsLimit": resources["pids"]["limit"],
+        "OomScoreAdj": process["oomScoreAdj"].as_i64().unwrap_or(0),
+        "Sysctls": spec["linux"]["sysctl"],
+    });
+    shown["Config"] = json!({
+        "Hostname": spec["hostname"],
+        "Image": view.image(),
+        "Cmd": process["args"],
+        "Env": process["env"],
+        "WorkingDir": process["cwd"],
+        "Labels": facts.labels,
+        "Tty": facts.tty,
+        "OpenStdin": false,
+    });
+    Ok(())
+}
+
+/// Adds the data that managers have on the container's task: its settings, and when it began.
+async fn add_task(node: &Node, facts: &ContainerFacts, shown: &mut Value) {
+    let (Ok(cluster), Ok(id)) = (cluster_of(node).await, facts.id.parse::<TaskId>()) else {
+        return;
+    };
+    let view = cluster.snapshot();
+    let Some(task) = view.task(id) else { return };
+    if let Some(revision) = view.revision(task.service, task.revision) {
+        add_settings(shown, &revision.spec);
+    }
+    let began = task.status.ran_since;
+    if shown["State"]["StartedAt"] == NEVER && began > Timestamp::ZERO {
+        shown["State"]["StartedAt"] = json!(began.to_string());
+    }
+}
+
+/// As it was asked for.
+fn wanted_mount(mount: &MountFacts) -> Value {
+    let source = if mount.kind == "volume" { &mount.name } else { &mount.source };
+    json!({
+        "Type": mount.kind, "Source": source, "Target": mount.target, "ReadOnly": !mount.writable,
+    })
+}
+
+/// The last checks, as docker shows them.
+fn health(view: &ContainerView) -> Option<Value> {
+    let (facts, status) = (&view.facts, view.health());
+    let check = |check: &HealthReport| {
+        json!({
+            "Start": Timestamp(check.began_ms).to_string(),
+            "End": Timestamp(check.ended_ms).to_string(),
+            "ExitCode": check.code,
+            "Output": check.output,
+        })
+    };
+    (status != "none" || !facts.checks.is_empty()).then(|| {
+        json!({
+            "Status": if status == "none" { "unhealthy" } else { status },
+            "FailingStreak": view.failing_streak(),
+            "Log": facts.checks.iter().map(check).collect::<Vec<_>>(),
+        })
+    })
+}

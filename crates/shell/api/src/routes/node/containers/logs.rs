@@ -1,0 +1,93 @@
+//! The logs of a container.
+//!
+//! Owns: docker's options and framing. Does not know: log files.
+
+use std::future::ready;
+
+use base::Timestamp;
+use engine::object::{log_attributes, log_details};
+use engine::{Answer, ApiRequest, Stream};
+use futures::StreamExt;
+use keeper::{Keeper, Settings, find};
+use membership::Node;
+use ports::runtime::{LogOptions, LogStream, Runtime};
+use runtime::ContainerFacts;
+use types::{ErrorCode, Fault, LogDriver, TaskSpec};
+
+use crate::server::cluster_of;
+
+pub(crate) async fn get(keeper: Keeper, request: ApiRequest) -> Answer {
+    let (node, query) = (keeper.node(), &request.query);
+    let (stdout, stderr) = (query.flag("stdout"), query.flag("stderr"));
+    if !stdout && !stderr {
+        let message = "Bad parameters: you must choose at least one stream";
+        return Err(Fault::new(ErrorCode::Invalid, message));
+    }
+    let facts = find(node, &request.parameter)?;
+    let settings = keeper.get(&facts.id).map(|container| container.settings());
+    if settings.as_ref().is_some_and(|settings| settings.host.log_config.driver == "none") {
+        let message = "configured logging driver does not support reading";
+        return Err(Fault::new(ErrorCode::Unimplemented, message));
+    }
+    let moment = |name: &str| {
+        let at = engine::moment(query, name, node.now())?;
+        Ok::<_, Fault>((at != 0).then_some(Timestamp(at)))
+    };
+    let options = LogOptions {
+        follow: query.flag("follow"),
+        tail: match query.get("tail") {
+            "" | "all" => None,
+            _ => query.number::<i64>("tail")?.and_then(|lines| u64::try_from(lines).ok()),
+        },
+        since: moment("since")?,
+        until: moment("until")?,
+    };
+    let (timestamps, tty) = (query.flag("timestamps"), facts.tty && request.reads_terminals());
+    let details = match query.flag("details") {
+        true => details(node, &facts, settings.as_deref()).await,
+        false => String::new(),
+    };
+    // A long line comes in pieces, and has one time.
+    let mut begins = [true; 2];
+    let lines = node.runtime.logs(&facts.id, options).filter_map(move |line| {
+        let line = match line {
+            Ok(line) => line,
+            Err(error) => return ready(Some(Err(error))),
+        };
+        let (stream, wanted) = match line.stream {
+            LogStream::Stdout => (Stream::Stdout, stdout),
+            LogStream::Stderr => (Stream::Stderr, stderr),
+        };
+        let begin = &mut begins[usize::from(stream == Stream::Stderr)];
+        let mut head = String::new();
+        if timestamps && *begin {
+            head = base::time::rfc3339_ns(line.at_ns) + " ";
+        }
+        if *begin {
+            head += &details;
+        }
+        *begin = line.data.last() == Some(&b'\n');
+        let written = engine::output(tty, stream, &[head.as_bytes(), &line.data]);
+        ready(wanted.then_some(Ok(written)))
+    });
+    Ok(engine::stream(engine::output_kind(tty), lines))
+}
+
+/// The pairs before each line that the log options choose. Only managers know those of a task.
+async fn details(node: &Node, facts: &ContainerFacts, settings: Option<&Settings>) -> String {
+    let chosen = async {
+        if let Some(Settings { config, host, .. }) = settings {
+            let options = host.log_config.config.clone();
+            let log_driver = Some(LogDriver { options, ..LogDriver::default() });
+            let mut spec = TaskSpec { log_driver, ..TaskSpec::default() };
+            (spec.container.env, spec.container.labels) =
+                (config.env.to_vec(), config.labels.clone());
+            return Some(log_attributes(&spec));
+        }
+        let view = cluster_of(node).await.ok()?.snapshot();
+        let task = view.task(facts.id.parse().ok()?)?;
+        Some(log_attributes(&view.revision(task.service, task.revision)?.spec))
+    };
+    let chosen = chosen.await.unwrap_or_default();
+    log_details(chosen.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect())
+}

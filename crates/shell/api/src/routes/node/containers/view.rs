@@ -1,0 +1,230 @@
+//! One container as docker's clients see it.
+//!
+//! Owns: the parts that lists and `inspect` share: state, networks, ports and mounts.
+//! Does not know: filters. Invariant: the state of a standalone container is the keeper's, so
+//! that it agrees with events and with the answers of commands.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use base::Timestamp;
+use engine::object::create::EndpointSettings;
+use engine::object::{ContainerState as StateView, familiar};
+use keeper::{Keeper, MountPoint, Settings, Status};
+use membership::Node;
+use node_network::{EndpointFacts, NetworkFacts};
+use ports::runtime::{ContainerState, Exit, Health};
+use runtime::{ContainerFacts, MountFacts};
+use serde_json::{Map, Value, json};
+use types::{MountKind, NetworkId, PortProtocol};
+
+use super::long_id;
+
+/// Go's word for no time.
+pub(super) const NEVER: &str = "0001-01-01T00:00:00Z";
+
+/// Addresses and ports of the host, by the container's port.
+type Ports = BTreeMap<(u16, PortProtocol), Vec<(String, u16)>>;
+
+pub(super) struct ContainerView {
+    pub(super) facts: ContainerFacts,
+    /// `None`: it is a task's.
+    pub(super) settings: Option<Arc<Settings>>,
+    pub(super) status: Status,
+    pub(super) network: Option<NetworkFacts>,
+}
+
+impl ContainerView {
+    pub(super) fn new(keeper: &Keeper, facts: ContainerFacts) -> Self {
+        let snapshot = keeper.get(&facts.id).map(|container| container.snapshot());
+        let status = match (&snapshot, &facts.state) {
+            _ if facts.paused => Status::Paused,
+            (Some(snapshot), _) => snapshot.status(),
+            (None, ContainerState::Created) => Status::Created,
+            (None, ContainerState::Running { .. }) => Status::Running,
+            (None, ContainerState::Exited(_)) => Status::Exited,
+            (None, ContainerState::Lost) => Status::Dead,
+        };
+        let network = keeper.node().network_facts(&facts.id).filter(|_| status.is_active());
+        Self { facts, settings: snapshot.map(|now| now.settings), status, network }
+    }
+
+    /// As it was asked for.
+    pub(super) fn image(&self) -> &str {
+        match self.facts.image.as_str() {
+            "" => &self.facts.image_id,
+            image if self.facts.standalone => image,
+            image => familiar(image),
+        }
+    }
+
+    /// The last end; zeros before the first one.
+    pub(super) fn exit(&self) -> Exit {
+        match (self.settings.as_ref().map(|settings| &settings.record.exit), &self.facts.state) {
+            (Some(exit), _) => {
+                Exit { code: exit.code, oom: exit.oom, at: exit.span.unwrap_or_default().1 }
+            }
+            (None, ContainerState::Exited(exit)) => exit.clone(),
+            (None, _) => Exit { code: 0, oom: false, at: Timestamp::ZERO },
+        }
+    }
+
+    /// Docker's word for the result of the health checks.
+    pub(super) fn health(&self) -> &'static str {
+        let ContainerState::Running { health: Some(counts), .. } = &self.facts.state else {
+            return "none";
+        };
+        match counts.health() {
+            Health::Unhealthy => "unhealthy",
+            Health::Good => "healthy",
+            Health::Starting => "starting",
+        }
+    }
+
+    pub(super) fn failing_streak(&self) -> u32 {
+        self.facts.checks.last().map_or(0, |last| last.failures_in_row)
+    }
+
+    pub(super) fn state(&self) -> StateView {
+        let time = |at: Timestamp| if at.0 == 0 { NEVER.to_owned() } else { at.to_string() };
+        let stored = self.settings.as_ref().map(|settings| &settings.record.exit);
+        let started = self.facts.started_at.or(stored.and_then(|exit| Some(exit.span?.0)));
+        let exit = self.exit();
+        let mut shown = StateView {
+            status: self.status.name().to_owned(),
+            running: self.status.is_active(),
+            paused: self.status == Status::Paused,
+            restarting: self.status == Status::Restarting,
+            dead: self.status == Status::Dead,
+            started_at: time(started.unwrap_or_default()),
+            finished_at: time(exit.at),
+            ..StateView::default()
+        };
+        if !matches!(self.status, Status::Running | Status::Paused) {
+            (shown.exit_code, shown.oom_killed) = (exit.code, exit.oom);
+            shown.error = stored.map(|exit| exit.error.clone()).unwrap_or_default();
+        } else if let ContainerState::Running { pid, .. } = self.facts.state {
+            shown.pid = pid;
+        }
+        shown
+    }
+
+    /// Exposed and published ports, while it runs in a network of its own.
+    pub(super) fn ports(&self) -> Ports {
+        let is_own =
+            |one: &EndpointFacts| ![NetworkId::HOST, NetworkId::NONE].contains(&one.network);
+        let network = self.network.as_ref().filter(|all| all.endpoints.iter().all(is_own));
+        let Some(network) = network else { return Ports::new() };
+        let exposed =
+            self.settings.iter().flat_map(|all| keeper::request::ports::exposed(&all.config));
+        let mut all: Ports = exposed.map(|port| (port, Vec::new())).collect();
+        for port in &network.ports {
+            // Clients fail at anything but an address, and a service may name an interface.
+            let host = if port.host.parse::<IpAddr>().is_ok() { &port.host } else { "0.0.0.0" };
+            let bindings = all.entry((port.target, port.protocol)).or_default();
+            bindings.push((host.to_owned(), port.published));
+        }
+        all
+    }
+
+    /// By their names.
+    pub(super) fn networks(&self) -> Map<String, Value> {
+        let live = self.network.as_ref().map_or(&[][..], |network| &network.endpoints);
+        let Some(settings) = &self.settings else {
+            let shown = |one| endpoint(&EndpointSettings::default(), Some(one));
+            return live.iter().map(|one| (one.network_name.clone(), shown(one))).collect();
+        };
+        let short_id = long_id(&self.facts)[..12].to_owned();
+        let one = |(name, asked): &(String, EndpointSettings)| {
+            let mut shown = endpoint(asked, live.iter().find(|one| one.network_name == *name));
+            if shown["NetworkID"] != "" && NetworkId::from_predefined_name(name).is_none() {
+                let all = [&settings.name].into_iter().chain(asked.aliases.iter());
+                let mut names = Vec::new();
+                for name in all.chain([&short_id, &settings.config.hostname]) {
+                    names.extend((!names.contains(&name)).then_some(name));
+                }
+                shown["DNSNames"] = json!(names);
+            }
+            (name.clone(), shown)
+        };
+        settings.endpoints.iter().map(one).collect()
+    }
+
+    pub(super) async fn mounts(&self, node: &Node) -> Vec<Value> {
+        if let Some(settings) = &self.settings {
+            let shown = |point: &MountPoint| mount(&mount_facts(node, point), &point.mode);
+            return settings.mounts.iter().map(shown).collect();
+        }
+        // A container that is gone meanwhile has none.
+        let all = node.runtime.mounts(&self.facts.id).await.unwrap_or_default();
+        all.iter().map(|one| mount(one, if one.kind == "volume" { "z" } else { "" })).collect()
+    }
+
+    /// Adds the bytes of its own layer, and those with its image.
+    pub(super) async fn add_sizes(&self, node: &Node, shown: &mut Value) {
+        let own = node.runtime.layer_size(&self.facts.id).await;
+        let image = ports::runtime::Runtime::find_image(&node.runtime, &self.facts.image_id).await;
+        let image = image.ok().flatten().map_or(0, |image| image.size_bytes);
+        (shown["SizeRw"], shown["SizeRootFs"]) = (json!(own), json!(own + image));
+    }
+}
+
+pub(super) fn endpoint(asked: &EndpointSettings, live: Option<&EndpointFacts>) -> Value {
+    let text = |address: Option<IpAddr>| json!(address.map_or_else(String::new, |a| a.to_string()));
+    let (v4, v6) = (live.and_then(|one| one.v4), live.and_then(|one| one.v6));
+    let mut shown = json!(asked);
+    if let Some(live) = live {
+        shown["NetworkID"] = json!(live.network.to_string());
+    }
+    shown["EndpointID"] = json!(live.map_or("", |one| &one.endpoint_id));
+    shown["MacAddress"] = json!(live.map_or("", |one| &one.mac));
+    shown["Gateway"] = text(live.and_then(|one| one.gateway4));
+    shown["IPAddress"] = text(v4.map(|(address, _)| address));
+    shown["IPPrefixLen"] = json!(v4.map_or(0, |(_, length)| length));
+    shown["IPv6Gateway"] = text(live.and_then(|one| one.gateway6));
+    shown["GlobalIPv6Address"] = text(v6.map(|(address, _)| address));
+    shown["GlobalIPv6PrefixLen"] = json!(v6.map_or(0, |(_, length)| length));
+    shown["DNSNames"] = Value::Null;
+    shown
+}
+
+fn mount_facts(node: &Node, MountPoint { mount, .. }: &MountPoint) -> MountFacts {
+    let (name, source) = match mount.kind {
+        MountKind::Volume => {
+            (mount.source.clone(), node.runtime.volume_path(&mount.source).display().to_string())
+        }
+        MountKind::Image => (mount.source.clone(), String::new()),
+        MountKind::Bind | MountKind::Tmpfs => (String::new(), mount.source.clone()),
+    };
+    let propagation = match mount.bind.as_ref().map_or("", |bind| &bind.propagation) {
+        "" if mount.kind != MountKind::Tmpfs => "rprivate",
+        given => given,
+    };
+    MountFacts {
+        kind: mount.kind.name(),
+        name,
+        source,
+        target: mount.target.clone(),
+        writable: !mount.read_only && mount.kind != MountKind::Image,
+        propagation: propagation.to_owned(),
+    }
+}
+
+fn mount(mount: &MountFacts, mode: &str) -> Value {
+    let is_volume = mount.kind == "volume";
+    let mut shown = json!({
+        "Type": mount.kind,
+        "Name": (!mount.name.is_empty()).then_some(&mount.name),
+        "Source": mount.source,
+        "Destination": mount.target,
+        "Driver": is_volume.then_some("local"),
+        "Mode": mode,
+        "RW": mount.writable,
+        "Propagation": if is_volume { "" } else { &mount.propagation },
+    });
+    if let Some(fields) = shown.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+    }
+    shown
+}

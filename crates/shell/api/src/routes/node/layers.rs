@@ -1,0 +1,103 @@
+//! A container's files as a whole: `diff`, `export`, `commit` and `import`.
+//!
+//! Owns: their queries and events. Does not know: layers and archives.
+//! Invariant: a container that `commit` pauses runs on afterwards, whatever the result.
+
+use engine::object::create::Config;
+use engine::object::{Progress, familiar};
+use engine::{Answer, ApiRequest, Query};
+use futures::{StreamExt, TryStreamExt};
+use http_body_util::BodyExt;
+use keeper::{Keeper, find};
+use runtime::{ContainerFacts, NewImage};
+use serde_json::{Value, json};
+use types::Fault;
+
+use super::{about, fault, finish, images};
+
+pub(crate) async fn changes(keeper: Keeper, request: ApiRequest) -> Answer {
+    let facts = find(keeper.node(), &request.parameter)?;
+    let all = keeper.node().runtime.changes(&facts.id).await.map_err(|error| fault(&error))?;
+    let all: Vec<Value> =
+        all.iter().map(|(path, kind)| json!({ "Path": path, "Kind": kind })).collect();
+    Ok(engine::json(&(!all.is_empty()).then_some(all)))
+}
+
+pub(crate) async fn export(keeper: Keeper, request: ApiRequest) -> Answer {
+    let facts = find(keeper.node(), &request.parameter)?;
+    let archive = keeper.node().runtime.export(&facts.id).await.map_err(|error| fault(&error))?;
+    keeper.events().container(&facts, "export", &[]);
+    Ok(engine::stream("application/x-tar", archive))
+}
+
+pub(crate) async fn commit(keeper: Keeper, mut request: ApiRequest) -> Answer {
+    about(&request, request.query.get("container"));
+    let facts = find(keeper.node(), request.query.get("container"))?;
+    let mut config = Config::parse(request.document().await?)?;
+    keeper::request::merge_config(&mut config, config_of(&keeper, &facts).await?)?;
+    let query = &request.query;
+    let image = NewImage { config: json!(config), ..new_image(query, "comment")? };
+    let pauses = query.get("pause").is_empty() || query.flag("pause");
+    let committed = finish(async move {
+        let (comment, reference) = (image.comment.clone(), image.reference.clone());
+        // One that stands or is paused refuses, and needs no pause.
+        let paused = match keeper.get(&facts.id).filter(|_| pauses) {
+            Some(container) => keeper.pause(&container).await.ok().map(|()| container),
+            None => None,
+        };
+        let made = keeper.node().runtime.commit(&facts.id, image).await.map(|record| record.id);
+        if let Ok(id) = &made {
+            images::emit(&keeper, "create", id, id);
+            reference.iter().for_each(|name| images::emit(&keeper, "tag", id, name));
+            let name = reference.as_deref().map_or("", familiar);
+            let more = [("comment", comment.as_str()), ("imageID", id), ("imageRef", name)];
+            keeper.events().container(&facts, "commit", &more);
+        }
+        if let Some(container) = paused {
+            // Somebody may have stopped it meanwhile.
+            let _ = keeper.unpause(&container).await;
+        }
+        made.map_err(|error| fault(&error))
+    });
+    Ok(engine::created(&json!({ "Id": committed.await? })))
+}
+
+/// The settings that the new image inherits. A task gives those of its image.
+async fn config_of(keeper: &Keeper, facts: &ContainerFacts) -> Result<Config, Fault> {
+    match keeper.get(&facts.id) {
+        Some(container) => Ok(container.settings().config.clone()),
+        None => keeper::request::image_config(&images::find(keeper.node(), &facts.image_id).await?),
+    }
+}
+
+pub(super) async fn import(keeper: Keeper, request: ApiRequest) -> Answer {
+    let (runtime, source) = (&keeper.node().runtime, request.query.get("fromSrc").to_owned());
+    let mut image = new_image(&request.query, "message")?;
+    if image.comment.is_empty() {
+        image.comment = format!("Imported from {source}");
+    }
+    let archive = match source.as_str() {
+        "-" => request.into_body().into_data_stream().map_err(std::io::Error::other).boxed(),
+        url => runtime.download(url).await.map_err(|error| fault(&error))?,
+    };
+    let id = runtime.import_image(archive, image).await.map_err(|error| fault(&error))?.id;
+    images::emit(&keeper, "import", &id, &id);
+    Ok(engine::lines(futures::stream::iter([Progress::status(id)])))
+}
+
+/// `comment` is the name of the parameter that holds it.
+fn new_image(query: &Query, comment: &str) -> Result<NewImage, Fault> {
+    let reference = match (query.get("repo"), query.get("tag")) {
+        ("", _) => None,
+        (name, "") => Some(images::read_name(name)?),
+        (name, tag) => Some(images::read_name(&format!("{name}:{tag}"))?),
+    };
+    Ok(NewImage {
+        reference: reference.map(|name| name.to_string()),
+        config: json!({}),
+        changes: query.all("changes").map(str::to_owned).collect(),
+        author: query.get("author").to_owned(),
+        comment: query.get(comment).to_owned(),
+        platform: query.get("platform").to_owned(),
+    })
+}

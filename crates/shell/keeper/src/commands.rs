@@ -1,0 +1,361 @@
+//! Commands for a container that exists.
+//!
+//! Owns: in which state each is allowed, and when it is done. Does not know: how a step is made.
+//! Invariant: a command returns when its effect is there. Callers let it run to its end.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::Millis;
+use engine::object::create::HostConfig;
+use lifecycle::keep::{Goal, Policy};
+use nix::libc::SIGKILL;
+use runtime::{Attach, Reader, Writer};
+use tokio::sync::{MutexGuard, oneshot};
+use tokio::time::{Instant, timeout_at};
+use types::{Fault, container_id_of};
+
+use crate::container::{Pending, Snapshot, Standalone, StopOrder};
+use crate::fault::{self, conflict, during, failed, invalid, not_running};
+use crate::request::resources;
+use crate::{Keeper, Settings, Status, locked};
+
+/// Signal and grace of one stop; `None`: the container's own.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StopOptions {
+    pub signal: Option<i32>,
+    pub grace: Option<Millis>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WaitCondition {
+    NotRunning,
+    NextExit,
+    Removed,
+}
+
+type Turn<'a> = MutexGuard<'a, Pending>;
+
+impl StopOptions {
+    pub(crate) fn order(self, settings: &Settings) -> StopOrder {
+        let grace = self.grace.unwrap_or_else(|| settings.stop_grace());
+        let signal = self.signal.or(Some(settings.stop_signal()));
+        StopOrder { signal, kill_at: Instant::now() + grace.as_duration(), is_orderly: true }
+    }
+}
+
+impl StopOrder {
+    fn kill() -> Self {
+        Self { signal: Some(SIGKILL), kill_at: Instant::now(), is_orderly: false }
+    }
+}
+
+impl Pending {
+    /// Of two stops the shorter grace counts. Returns the time when waiting for it is in vain.
+    fn order_stop(&mut self, order: StopOrder) -> Instant {
+        let kill_at =
+            self.stop.as_ref().map_or(order.kill_at, |old| old.kill_at).min(order.kill_at);
+        self.stop = Some(StopOrder { kill_at, ..order });
+        kill_at.max(Instant::now()) + STEP_LIMIT
+    }
+}
+
+impl Keeper {
+    /// The turn of a container that is not being removed.
+    pub(crate) async fn turn<'a>(&self, container: &'a Standalone) -> Result<Turn<'a>, Fault> {
+        let turn = self.catch_up(container).await;
+        match container.snapshot() {
+            Snapshot { removal: Some(Ok(())), .. } => {
+                Err(fault::no_container(&container_id_of(&container.id)))
+            }
+            now if now.removal.is_some() || now.settings.record.goal.is_removal() => {
+                Err(conflict("container is marked for removal"))
+            }
+            _ => Ok(turn),
+        }
+    }
+
+    /// Returns `false` if it runs already.
+    pub async fn start(&self, container: &Standalone) -> Result<bool, Fault> {
+        let turn = self.turn(container).await?;
+        if !container.snapshot().running {
+            let deadline = Instant::now() + STEP_LIMIT;
+            return self.next_run(container, turn, deadline).await.map(|()| true);
+        }
+        match self.is_paused(container) {
+            true => Err(conflict("cannot start a paused container, try unpause instead")),
+            false => Ok(false),
+        }
+    }
+
+    pub async fn restart(&self, container: &Standalone, options: StopOptions) -> Result<(), Fault> {
+        let mut turn = self.turn(container).await?;
+        let deadline = turn.order_stop(options.order(&container.settings()));
+        self.next_run(container, turn, deadline).await?;
+        self.events().standalone(container, "restart", &[]);
+        Ok(())
+    }
+
+    async fn next_run(
+        &self,
+        container: &Standalone,
+        mut turn: Turn<'_>,
+        deadline: Instant,
+    ) -> Result<(), Fault> {
+        let mut settings = container.draft();
+        settings.record = settings.record.started();
+        self.store(container, settings).await.inspect_err(|_| turn.stop = None)?;
+        container.publish(|now| now.halted = false);
+        let (starter, result) = oneshot::channel();
+        turn.starters.push(starter);
+        drop(turn);
+        let result = within(deadline, result).await?;
+        let result = result.map_err(|_| conflict("the container was stopped before it started"))?;
+        if result.is_err() && container.settings().host.auto_remove {
+            within(deadline, container.until(|_| false)).await?;
+        }
+        result
+    }
+
+    /// Returns `false` if it stands already.
+    pub async fn stop(&self, container: &Standalone, options: StopOptions) -> Result<bool, Fault> {
+        let turn = self.catch_up(container).await;
+        self.end_run(container, turn, options.order(&container.settings())).await
+    }
+
+    async fn end_run(
+        &self,
+        container: &Standalone,
+        mut turn: Turn<'_>,
+        order: StopOrder,
+    ) -> Result<bool, Fault> {
+        let mut settings = container.draft();
+        let (run, policy, goal) = (settings.record.run, settings.policy(), settings.record.goal);
+        if !container.snapshot().running && goal != Goal::Running {
+            return Ok(false);
+        }
+        settings.record.goal = if goal.is_removal() { goal } else { Goal::Stopped };
+        match policy {
+            Policy::No | Policy::Remove => self.store_anyway(container, settings).await,
+            _ => self.store(container, settings).await?,
+        }
+        turn.starters.clear();
+        let deadline = turn.order_stop(order);
+        drop(turn);
+        let is_done = |now: &Snapshot| {
+            let record = &now.settings.record;
+            let is_overtaken = record.run > run && record.ended >= run;
+            is_overtaken || (!now.running && !now.attached && policy != Policy::Remove)
+        };
+        within(deadline, container.until(is_done)).await.map(|_| true)
+    }
+
+    /// Stops it for the shutdown of the machine: its policy holds at the next boot.
+    pub(crate) async fn halt(&self, container: &Standalone) -> Result<(), Fault> {
+        let mut turn = self.catch_up(container).await;
+        turn.starters.clear();
+        let deadline = turn.order_stop(StopOptions::default().order(&container.settings()));
+        container.publish(|now| now.halted = true);
+        container.wake.notify_one();
+        drop(turn);
+        within(deadline, container.until(|now| !now.running || !now.halted)).await.map(drop)
+    }
+
+    /// Sends a signal. After SIGKILL or its stop signal no policy starts the container again.
+    pub async fn kill(&self, container: &Standalone, signal: i32) -> Result<(), Fault> {
+        let turn = self.catch_up(container).await;
+        let (mut settings, status) = (container.draft(), container.snapshot().status());
+        let is_stop = signal == settings.stop_signal();
+        if !status.is_active() {
+            return Err(not_running(&container.id));
+        }
+        if signal == SIGKILL || (is_stop && status == Status::Restarting) {
+            return self.end_run(container, turn, StopOrder::kill()).await.map(drop);
+        }
+        if is_stop && settings.record.goal == Goal::Running && turn.starters.is_empty() {
+            settings.record.goal = Goal::LastRun;
+            self.store(container, settings).await?;
+        }
+        self.send_signal(container, signal).await
+    }
+
+    /// Removes a container that stands. `goal` says whether its anonymous volumes go too.
+    pub async fn remove(&self, container: &Standalone, goal: Goal) -> Result<(), Fault> {
+        let turn = self.catch_up(container).await;
+        let why = match container.snapshot().status() {
+            Status::Running if self.is_paused(container) => {
+                "container is paused and must be unpaused first".to_owned()
+            }
+            status if status.is_active() => format!(
+                "container is {}: stop the container before removing or force remove",
+                status.name()
+            ),
+            _ => return self.remove_in_turn(container, turn, goal).await,
+        };
+        Err(conflict(format!("cannot remove container \"{}\": {why}", container.settings().name)))
+    }
+
+    /// The same in any state.
+    pub async fn kill_and_remove(&self, container: &Standalone, goal: Goal) -> Result<(), Fault> {
+        self.remove_in_turn(container, self.catch_up(container).await, goal).await
+    }
+
+    async fn remove_in_turn(
+        &self,
+        container: &Standalone,
+        mut turn: Turn<'_>,
+        goal: Goal,
+    ) -> Result<(), Fault> {
+        if container.snapshot().removal == Some(Ok(())) {
+            return Ok(());
+        }
+        let mut settings = container.draft();
+        settings.record.goal = goal;
+        container.publish(|now| now.removal = None);
+        // Removing is the way out of a full disk.
+        self.store_anyway(container, settings).await;
+        turn.starters.clear();
+        let deadline = turn.order_stop(StopOrder::kill());
+        drop(turn);
+        within(deadline, container.until(|_| false)).await?.removal.unwrap_or(Ok(()))
+    }
+
+    pub async fn pause(&self, container: &Standalone) -> Result<(), Fault> {
+        let (_turn, id) = (self.turn(container).await?, container_id_of(&container.id));
+        if !container.snapshot().running {
+            return Err(not_running(&container.id));
+        }
+        if self.is_paused(container) {
+            return Err(conflict(format!("container {id} is already paused")));
+        }
+        self.node().runtime.pause(&container.id).await.map_err(fault::of_runtime)?;
+        self.events().standalone(container, "pause", &[]);
+        Ok(())
+    }
+
+    pub async fn unpause(&self, container: &Standalone) -> Result<(), Fault> {
+        let (_turn, id) = (self.turn(container).await?, container_id_of(&container.id));
+        if !self.is_paused(container) {
+            return Err(failed(format!("Container {id} is not paused")));
+        }
+        self.node().runtime.unpause(&container.id).await.map_err(fault::of_runtime)?;
+        self.events().standalone(container, "unpause", &[]);
+        Ok(())
+    }
+
+    /// Waits from this call on, not from the first poll: the client starts the container next.
+    /// Gives the exit code, and the fault of a removal that failed.
+    pub fn wait(
+        container: Arc<Standalone>,
+        condition: WaitCondition,
+    ) -> impl Future<Output = (i32, Option<Fault>)> {
+        let before = container.settings().record.ended;
+        let is_reached = move |now: &Snapshot| {
+            let has_exited = now.settings.record.ended > before;
+            match condition {
+                WaitCondition::NotRunning => has_exited || !now.status().is_active(),
+                WaitCondition::NextExit => has_exited,
+                WaitCondition::Removed => false,
+            }
+        };
+        async move {
+            let end = container.until(is_reached).await;
+            (end.settings.record.exit.code, end.removal.and_then(Result::err))
+        }
+    }
+
+    /// The streams of the run that goes on, or of the next one from its first byte. The channel
+    /// closes if that start fails.
+    pub async fn attach(
+        &self,
+        container: &Standalone,
+        wanted: Attach,
+    ) -> Result<oneshot::Receiver<(Reader, Writer)>, Fault> {
+        let mut turn = self.turn(container).await?;
+        let (client, streams) = oneshot::channel();
+        if container.snapshot().running {
+            match self.node().runtime.attach(&container.id, wanted).await {
+                Ok(attached) => drop(client.send(attached)),
+                Err(_) if !self.has_process(&container.id) => {}
+                Err(error) => return Err(fault::of_runtime(error)),
+            }
+        } else {
+            // A client that has left looks like one that has no more input, so the oldest goes.
+            if turn.clients.len() == WAITING_CLIENTS_MAX {
+                turn.clients.remove(0);
+            }
+            turn.clients.push((wanted, client));
+        }
+        Ok(streams)
+    }
+
+    pub async fn rename(&self, container: &Standalone, name: &str) -> Result<(), Fault> {
+        let _turn = self.turn(container).await?;
+        let (old, name) = (container.settings(), name.strip_prefix('/').unwrap_or(name));
+        if name.is_empty() {
+            return Err(invalid("Neither old nor new names may be empty"));
+        }
+        if name == old.name {
+            return Err(invalid("Renaming a container with the same name as its current name"));
+        }
+        let reserved = self.reserve_name(&format!("/{name}"), &container.id);
+        let name = reserved.map_err(during("Error when allocating new name"))?;
+        let settings = Settings { name: name.clone(), ..container.draft() };
+        let changed = self.change_network(container, settings).await;
+        let renamed = match &changed {
+            Ok(()) => self.node().runtime.rename(&container.id, &name).await,
+            Err(_) => Ok(()),
+        };
+        locked(&self.0.names).remove(if changed.is_ok() { &old.name } else { &name });
+        changed.and(renamed.map_err(fault::of_runtime))?;
+        self.events().standalone(container, "rename", &[("oldName", &format!("/{}", old.name))]);
+        Ok(())
+    }
+
+    /// Changes limits and the restart policy. Returns warnings.
+    pub async fn update(
+        &self,
+        container: &Standalone,
+        mut change: HostConfig,
+    ) -> Result<Vec<String>, Fault> {
+        let (runtime, _turn) = (&self.node().runtime, self.turn(container).await?);
+        let warnings = resources::check_update(&mut change, &runtime.host_features())?;
+        let step = format!("Cannot update container {}", container_id_of(&container.id));
+        let mut settings = container.draft();
+        let before = resources::limits(&settings.host);
+        resources::apply_update(&mut settings.host, change).map_err(during(&step))?;
+        let after = resources::limits(&settings.host);
+        let is_live = container.snapshot().running && before != after;
+        if container.snapshot().status() == Status::Restarting && settings.policy() == Policy::No {
+            // A restart by hand goes on.
+            if settings.record.restarts > 0 {
+                settings.record.goal = Goal::Stopped;
+            }
+        }
+        let updated = async {
+            if is_live {
+                runtime.update_limits(&container.id, &after).await.map_err(fault::of_runtime)?;
+            }
+            self.store(container, settings).await
+        };
+        if let Err(fault) = updated.await {
+            if is_live && let Err(error) = runtime.update_limits(&container.id, &before).await {
+                tracing::warn!(container.id = container.id, %error, "limits not set back");
+            }
+            return Err(during(&step)(fault));
+        }
+        self.events().standalone(container, "update", &[]);
+        Ok(warnings)
+    }
+}
+
+async fn within<T>(deadline: Instant, work: impl Future<Output = T>) -> Result<T, Fault> {
+    timeout_at(deadline, work).await.map_err(|_| {
+        let message = "the container does not react; the daemon goes on trying";
+        Fault::new(types::ErrorCode::TimedOut, message)
+    })
+}
+
+/// Longer than the limits of runtime and network together.
+const STEP_LIMIT: Duration = Duration::from_secs(180);
+const WAITING_CLIENTS_MAX: usize = 16;

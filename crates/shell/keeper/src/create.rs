@@ -1,0 +1,216 @@
+//! Creation of a standalone container.
+//!
+//! Owns: names, and looking up the image, networks, volumes and containers that a request names.
+//! Does not know: the rules for single fields. Invariant: all checks come before the first write.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use engine::object::create::{CreateRequest, EndpointSettings};
+use engine::object::familiar;
+use ports::runtime::{ImageRecord, Runtime as _};
+use runtime::Volume;
+use types::{ErrorCode, Fault, ImageName, MountKind, container_id_of};
+
+use crate::fault::{self, conflict, invalid};
+use crate::request::{self, endpoints, mounts};
+use crate::settings::container_in;
+use crate::{Keeper, Link, MountPoint, Settings, find, locked, spec};
+
+impl Keeper {
+    /// Makes a container; an empty name gets a random one. Returns the id for clients, and warnings.
+    pub async fn create(
+        &self,
+        name: &str,
+        mut request: CreateRequest,
+    ) -> Result<(String, Vec<String>), Fault> {
+        let mut warnings = request::check(&mut request, &self.node().runtime.host_features())?;
+        let id = self.node().id_source().mint().to_string();
+        let mut settings = self.resolve(&id, request).await?;
+        let network = self.network_config(&id, &settings)?;
+        for endpoint in &network.endpoints {
+            let step = format!("invalid config for network {}", endpoint.network);
+            self.node().check_endpoint(endpoint).await.map_err(fault::during(&step))?;
+        }
+        if !network.ports.is_empty() {
+            warnings.extend(self.node().firewall_warnings(&network.ports).await);
+        }
+        settings.name = match name {
+            "" => self.reserve_random_name(&id)?,
+            name => self.reserve_name(name, &id)?,
+        };
+        if let Err(fault) = self.make(&id, &mut settings).await {
+            self.remove_anonymous_volumes(&settings).await;
+            locked(&self.0.names).remove(&settings.name);
+            return Err(fault);
+        }
+        let container = self.insert(&id, settings);
+        self.events().standalone(&container, "create", &[]);
+        self.spawn_loop(container);
+        Ok((container_id_of(&id), warnings))
+    }
+
+    async fn resolve(&self, id: &str, request: CreateRequest) -> Result<Settings, Fault> {
+        let CreateRequest { mut config, mut host, endpoints } = request;
+        let image = self.image(&config.image).await?;
+        request::merge_config(&mut config, request::image_config(&image)?)?;
+        for mode in [&mut host.network_mode, &mut host.pid_mode, &mut host.ipc_mode] {
+            if let Some(Ok(other)) = container_in(mode).map(|name| find(self.node(), name)) {
+                *mode = format!("container:{}", container_id_of(&other.id));
+            }
+        }
+        for name in [&host.pid_mode, &host.ipc_mode].into_iter().filter_map(|m| container_in(m)) {
+            find(self.node(), name).map_err(|fault| invalid(fault.message))?;
+        }
+        let mounts = mounts::resolve(&config, &host, self.mounts_from(&host.volumes_from)?)?;
+        host.mounts.iter().try_for_each(check_bind_source)?;
+        let mut settings =
+            Settings { image_id: image.id, config, host, mounts, ..Settings::default() };
+        self.resolve_endpoints(&mut settings, endpoints).await?;
+        self.resolve_links(&mut settings)?;
+        if settings.config.hostname.is_empty() {
+            settings.config.hostname = match nix::unistd::gethostname() {
+                Ok(name) if settings.host.network_mode == "host" => name.to_string_lossy().into(),
+                _ => container_id_of(id)[..12].to_owned(),
+            };
+        }
+        Ok(settings)
+    }
+
+    async fn image(&self, reference: &str) -> Result<ImageRecord, Fault> {
+        let found = self.node().runtime.find_image(reference).await.map_err(fault::of_runtime)?;
+        found.ok_or_else(|| {
+            let name = ImageName::parse(reference).map(|name| name.to_string());
+            let name = name.as_deref().map_or(reference, familiar);
+            Fault::new(ErrorCode::NotFound, format!("No such image: {name}"))
+        })
+    }
+
+    /// The mounts that `--volumes-from` brings.
+    fn mounts_from(&self, sources: &[String]) -> Result<Vec<MountPoint>, Fault> {
+        let mut all = Vec::new();
+        for source in sources {
+            let (name, read_only) = mounts::parse_volumes_from(source)?;
+            let other = find(self.node(), name).map_err(|fault| invalid(fault.message))?;
+            let other = self.get(&other.id).ok_or_else(|| {
+                Fault::invalid("VolumesFrom", format!("{name} is a task: name its volumes with -v"))
+            })?;
+            for mut point in other.draft().mounts {
+                point.mount.read_only |= read_only;
+                if point.mount.kind == MountKind::Volume {
+                    point.mount.volume.get_or_insert_default().no_copy = true;
+                }
+                all.push(MountPoint { mode: String::new(), ..point });
+            }
+        }
+        Ok(all)
+    }
+
+    async fn resolve_endpoints(
+        &self,
+        settings: &mut Settings,
+        asked: BTreeMap<String, EndpointSettings>,
+    ) -> Result<(), Fault> {
+        if settings.network_of().is_some() || settings.config.network_disabled {
+            return Ok(());
+        }
+        let first = self.network_name(&settings.host.network_mode).await;
+        if first == "host" {
+            settings.host.network_mode.clone_from(&first);
+        }
+        let mut all = BTreeMap::new();
+        for (network, endpoint) in asked {
+            let endpoint = EndpointSettings { network_id: String::new(), ..endpoint };
+            all.insert(self.network_name(&network).await, endpoint);
+        }
+        // A client that names networks and leaves the mode alone does not mean `bridge` too.
+        if all.is_empty() || first != "bridge" {
+            all.entry(first.clone()).or_default();
+        }
+        settings.endpoints = all.remove_entry(&first).into_iter().chain(all).collect();
+        let (_, primary) = &mut settings.endpoints[0];
+        if primary.mac_address.is_empty() {
+            primary.mac_address.clone_from(&settings.config.mac_address);
+        }
+        endpoints::check_combination(settings)
+    }
+
+    /// A network that is not there yet keeps the text: only a start needs it.
+    async fn network_name(&self, text: &str) -> String {
+        let text = if text == "default" { "bridge" } else { text };
+        let found = self.node().resolve_network(text).await;
+        found.map_or_else(|_| text.to_owned(), |(_, name)| name)
+    }
+
+    fn resolve_links(&self, settings: &mut Settings) -> Result<(), Fault> {
+        let links = std::mem::take(&mut settings.host.links);
+        if let Some((network, primary)) = settings.endpoints.first_mut()
+            && network != "bridge"
+        {
+            if primary.links.is_empty() && !links.is_empty() {
+                primary.links = links;
+            }
+            return Ok(());
+        }
+        for (name, alias) in links.iter().map(|link| endpoints::parse_link(link)) {
+            let other = find(self.node(), name)
+                .map_err(|why| invalid(format!("could not get container for {name}: {why}")))?;
+            settings.links.push(Link { container: other.id, alias: alias.to_owned() });
+        }
+        Ok(())
+    }
+
+    async fn make(&self, id: &str, settings: &mut Settings) -> Result<(), Fault> {
+        let runtime = &self.node().runtime;
+        for point in settings.mounts.iter_mut().filter(|one| one.mount.kind == MountKind::Volume) {
+            let options = point.mount.volume.clone().unwrap_or_default();
+            let mut volume = Volume::default();
+            volume.options = options.driver.unwrap_or_default().options;
+            volume.labels = options.labels;
+            if point.mount.source.is_empty() {
+                volume.labels.insert(ANONYMOUS_LABEL.to_owned(), String::new());
+            }
+            let made = runtime.create_volume(&point.mount.source, volume).await;
+            point.mount.source = made.map_err(fault::of_runtime)?.name;
+        }
+        let config = spec::runtime_config(id, settings)?;
+        runtime.make(&config, settings.to_bytes()).await.map_err(fault::of_runtime)
+    }
+
+    /// Takes a name for a container. Returns it without docker's leading slash.
+    pub(crate) fn reserve_name(&self, text: &str, id: &str) -> Result<String, Fault> {
+        let name = request::parse_name(text)?;
+        // The name of a task's container ends with its id.
+        let task = name.rsplit_once('.').and_then(|(_, id)| self.node().runtime.facts(id));
+        let task = task.filter(|facts| facts.name == name).map(|facts| facts.id);
+        let mut names = locked(&self.0.names);
+        if let Some(other) = names.get(name).or(task.as_ref()) {
+            return Err(conflict(format!(
+                "Conflict. The container name \"/{name}\" is already in use by container \"{}\". \
+                 You have to remove (or rename) that container to be able to reuse that name.",
+                container_id_of(other)
+            )));
+        }
+        names.insert(name.to_owned(), id.to_owned());
+        Ok(name.to_owned())
+    }
+
+    fn reserve_random_name(&self, id: &str) -> Result<String, Fault> {
+        let mut random = self.node().id_source();
+        let mut names = (0..NAME_TRIES).map(|_| types::random_name(random.below(u64::MAX)));
+        let free = names.find_map(|name| self.reserve_name(&name, id).ok());
+        free.map_or_else(|| self.reserve_name(id, id), Ok)
+    }
+}
+
+/// `--mount` makes no folder unless it is told to; `-v` does.
+fn check_bind_source(mount: &types::Mount) -> Result<(), Fault> {
+    let is_made = mount.bind.as_ref().is_some_and(|bind| bind.create_mountpoint);
+    if mount.kind != MountKind::Bind || is_made || Path::new(&mount.source).exists() {
+        return Ok(());
+    }
+    Err(mounts::wrong(mount, &format!("bind source path does not exist: {}", mount.source)))
+}
+
+const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
+const NAME_TRIES: usize = 10;

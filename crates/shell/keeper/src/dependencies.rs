@@ -1,0 +1,107 @@
+//! The order of containers at boot and at shutdown.
+//!
+//! Owns: which container needs which: by namespaces, volumes, links and Compose's label.
+//! Does not know: how long one may wait. Invariant: a cycle delays, and never blocks.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use lifecycle::keep::Goal;
+use ports::runtime::{ContainerState, Health};
+use types::Fault;
+
+use crate::request::endpoints::parse_link;
+use crate::settings::container_in;
+use crate::{Keeper, Settings, Standalone, find};
+
+/// State of another container that a start waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Condition {
+    Started,
+    Healthy,
+    Completed,
+}
+
+impl Keeper {
+    /// `true` if a container that this one needs is on its way, and not ready yet.
+    pub(crate) fn is_blocked(&self, container: &Standalone) -> bool {
+        self.dependencies(container).iter().any(|(other, condition)| {
+            let state = self.node().runtime.facts(&other.id).map(|facts| facts.state);
+            let is_ready = match (state, condition) {
+                (Some(ContainerState::Running { .. }), Condition::Started) => true,
+                (Some(ContainerState::Running { health, .. }), Condition::Healthy) => {
+                    health.is_none_or(|counts| counts.health() == Health::Good)
+                }
+                _ => false,
+            };
+            !is_ready && other.settings().record.goal == Goal::Running
+        })
+    }
+
+    /// Stops all containers, each before those that it needs. Restart policies start them again
+    /// with the next daemon.
+    ///
+    /// # Errors
+    /// A container did not end; the others are stopped all the same.
+    pub async fn halt_all(&self) -> Result<(), Fault> {
+        let (mut left, mut result) = (self.all(), Ok(()));
+        while !left.is_empty() {
+            let needed = left.iter().flat_map(|one| self.dependencies(one));
+            let needed: BTreeSet<String> = needed.map(|(other, _)| other.id.clone()).collect();
+            let mut wave: Vec<_> = left.extract_if(.., |one| !needed.contains(&one.id)).collect();
+            if wave.is_empty() {
+                wave = std::mem::take(&mut left);
+            }
+            let results = futures::future::join_all(wave.iter().map(|one| self.halt(one))).await;
+            result = results.into_iter().fold(result, Result::and);
+        }
+        result
+    }
+
+    fn dependencies(&self, container: &Standalone) -> Vec<(Arc<Standalone>, Condition)> {
+        let settings = container.settings();
+        let named = named_by(&settings).filter_map(|name| find(self.node(), name).ok());
+        let named = named.filter_map(|facts| self.get(&facts.id));
+        let mut all: Vec<_> = named.map(|other| (other, Condition::Started)).collect();
+        let labels = &settings.config.labels;
+        for (service, condition) in labels.get(DEPENDS_ON).into_iter().flat_map(|on| services(on)) {
+            let is_meant = |other: &Arc<Standalone>| {
+                let theirs = &other.settings().config.labels;
+                theirs.get(PROJECT) == labels.get(PROJECT)
+                    && theirs.get(SERVICE).is_some_and(|name| name == service)
+            };
+            all.extend(self.all().into_iter().filter(is_meant).map(|other| (other, condition)));
+        }
+        all.retain(|(other, _)| other.id != container.id);
+        all
+    }
+}
+
+/// Names or ids of the containers that the settings refer to.
+fn named_by(settings: &Settings) -> impl Iterator<Item = &str> {
+    let host = &settings.host;
+    let modes = [&host.network_mode, &host.pid_mode, &host.ipc_mode];
+    let links = settings.endpoints.iter().flat_map(|(_, endpoint)| endpoint.links.iter());
+    (modes.into_iter().filter_map(|mode| container_in(mode)))
+        .chain(host.volumes_from.iter().filter_map(|from| from.split(':').next()))
+        .chain(links.map(|link| parse_link(link).0))
+        .chain(settings.links.iter().map(|link| link.container.as_str()))
+}
+
+/// Reads `db:service_healthy:false,cache:service_started:true`.
+fn services(label: &str) -> impl Iterator<Item = (&str, Condition)> {
+    label.split(',').filter_map(|entry| {
+        let mut parts = entry.split(':');
+        let service = parts.next().filter(|name| !name.is_empty())?;
+        let condition = match parts.next() {
+            Some("service_healthy") => Condition::Healthy,
+            Some("service_completed_successfully") => Condition::Completed,
+            _ => Condition::Started,
+        };
+        Some((service, condition))
+    })
+}
+
+const DEPENDS_ON: &str = "com.docker.compose.depends_on";
+const PROJECT: &str = "com.docker.compose.project";
+const SERVICE: &str = "com.docker.compose.service";

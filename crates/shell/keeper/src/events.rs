@@ -1,0 +1,143 @@
+//! Events of this node: of its containers, images, networks and volumes.
+//!
+//! Owns: their order, their times and a short history. Does not know: filters, the cluster's events.
+//! Invariant: no time repeats, and a reader misses none: one that falls behind is cut off.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use engine::object::{Actor, Event, familiar};
+use futures::Stream;
+use ports::runtime::Health;
+use runtime::{ContainerEvent, ContainerFacts, RuntimeEvent};
+use tokio::sync::broadcast;
+use types::{Labels, container_id_of};
+
+use crate::{Standalone, locked};
+
+type Attributes<'a> = &'a [(&'a str, &'a str)];
+
+/// The event bus of a node. Clones share it.
+#[derive(Clone)]
+pub struct Events {
+    history: Arc<Mutex<VecDeque<Arc<Event>>>>,
+    readers: broadcast::Sender<Arc<Event>>,
+}
+
+impl Default for Events {
+    fn default() -> Self {
+        Self { history: Arc::default(), readers: broadcast::Sender::new(BACKLOG_MAX) }
+    }
+}
+
+impl Events {
+    /// The history, and all events after it.
+    pub fn follow(&self) -> (Vec<Event>, impl Stream<Item = Event> + use<>) {
+        let history = locked(&self.history);
+        let coming = futures::stream::unfold(self.readers.subscribe(), |mut events| async {
+            Some((Arc::unwrap_or_clone(events.recv().await.ok()?), events))
+        });
+        (history.iter().map(|event| Event::clone(event)).collect(), coming)
+    }
+
+    /// Emits an event of any kind of object.
+    pub fn emit(&self, kind: &str, action: &str, id: &str, attributes: Attributes<'_>) {
+        let owned = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
+        let actor = Actor { id: id.to_owned(), attributes: attributes.iter().map(owned).collect() };
+        let mut history = locked(&self.history);
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
+        let time_nano = (now as u64).max(history.back().map_or(0, |last| last.time_nano + 1));
+        let event = Arc::new(Event {
+            kind: kind.to_owned(),
+            action: action.to_owned(),
+            actor,
+            scope: "local".to_owned(),
+            time: time_nano / 1_000_000_000,
+            time_nano,
+        });
+        if history.len() == HISTORY_MAX {
+            history.pop_front();
+        }
+        history.push_back(Arc::clone(&event));
+        // Nobody may be listening.
+        let _ = self.readers.send(event);
+    }
+
+    /// Emits the end of a prune, with the bytes that it freed.
+    pub fn pruned(&self, kind: &str, bytes: u64) {
+        self.emit(kind, "prune", "", &[("reclaimed", &bytes.to_string())]);
+    }
+
+    /// Emits an event of a container, with its labels, image and name.
+    pub fn container(&self, facts: &ContainerFacts, action: &str, more: Attributes<'_>) {
+        let image = if facts.standalone { &facts.image } else { familiar(&facts.image) };
+        let own = [("image", image), ("name", &facts.name)];
+        self.labelled(&facts.id, action, &facts.labels, &[&own, more].concat());
+    }
+
+    pub(crate) fn standalone(&self, container: &Standalone, action: &str, more: Attributes<'_>) {
+        let settings = container.settings();
+        let own = [("image", settings.config.image.as_str()), ("name", &settings.name)];
+        self.labelled(&container.id, action, &settings.config.labels, &[&own, more].concat());
+    }
+
+    fn labelled(&self, id: &str, action: &str, labels: &Labels, more: Attributes<'_>) {
+        let labels = labels.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+        let all: Vec<(&str, &str)> = labels.chain(more.iter().copied()).collect();
+        self.emit("container", action, &container_id_of(id), &all);
+    }
+
+    pub(crate) fn of_runtime(&self, event: RuntimeEvent) {
+        let volume = |action, name: &str| self.emit("volume", action, name, &[("driver", "local")]);
+        match event {
+            RuntimeEvent::VolumeCreated(name) => volume("create", &name),
+            RuntimeEvent::VolumeRemoved(name) => volume("destroy", &name),
+            RuntimeEvent::Container(facts, event) => self.of_container(&facts, event),
+        }
+    }
+
+    fn of_container(&self, facts: &ContainerFacts, event: ContainerEvent) {
+        let emit = |action: &str, more: Attributes<'_>| self.container(facts, action, more);
+        match event {
+            ContainerEvent::Oom => emit("oom", &[]),
+            ContainerEvent::Health(Health::Good) => emit("health_status: healthy", &[]),
+            ContainerEvent::Health(Health::Unhealthy) => emit("health_status: unhealthy", &[]),
+            ContainerEvent::Health(Health::Starting) => {}
+            ContainerEvent::ExecExited { exec, code } => {
+                emit("exec_die", &[("execID", &exec), ("exitCode", &code.to_string())]);
+            }
+            // Its loop tells these, once `inspect` shows them.
+            _ if facts.standalone => {}
+            ContainerEvent::Created => emit("create", &[]),
+            ContainerEvent::Started => emit("start", &[]),
+            ContainerEvent::Exited(code) => emit("die", &[("exitCode", &code.to_string())]),
+            ContainerEvent::Removed => emit("destroy", &[]),
+        }
+    }
+}
+
+/// Docker keeps as many.
+const HISTORY_MAX: usize = 256;
+/// Room for the events of some hundred containers that start at once.
+const BACKLOG_MAX: usize = 4_096;
+
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn history_is_bounded_and_a_slow_reader_is_cut_off() {
+        let events = Events::default();
+        let (_, slow) = events.follow();
+        (0..=BACKLOG_MAX).for_each(|at| events.emit("image", "tag", &at.to_string(), &[]));
+        let (past, coming) = events.follow();
+        assert_eq!((past.len(), past[255].actor.id.as_str()), (256, "4096"));
+        assert!(past.is_sorted_by(|a, b| a.time_nano < b.time_nano));
+        events.pruned("image", 1);
+        assert_eq!(coming.boxed().next().await.unwrap().action, "prune");
+        assert_eq!(slow.count().await, 0);
+    }
+}

@@ -1,0 +1,68 @@
+//! Faults in docker's words, which its clients compare.
+//!
+//! Owns: their codes. Does not know: HTTP.
+
+use ports::runtime::RuntimeError;
+use types::{ErrorCode, Fault, container_id_of};
+
+pub(crate) fn invalid(message: impl Into<String>) -> Fault {
+    Fault::new(ErrorCode::Invalid, message)
+}
+
+pub(crate) fn conflict(message: impl Into<String>) -> Fault {
+    Fault::new(ErrorCode::Conflict, message)
+}
+
+/// A fault that docker answers with status 500, also for some bad input.
+pub(crate) fn failed(message: impl Into<String>) -> Fault {
+    Fault::new(ErrorCode::Internal, message)
+}
+
+pub(crate) fn no_container(text: &str) -> Fault {
+    Fault::new(ErrorCode::NotFound, format!("No such container: {text}"))
+}
+
+/// The fault of a command that needs a running container.
+#[must_use]
+pub fn not_running(id: &str) -> Fault {
+    conflict(format!("container {} is not running", container_id_of(id)))
+}
+
+/// Puts the failed step before a fault's text.
+pub fn during(step: &str) -> impl Fn(Fault) -> Fault {
+    move |fault| Fault { message: format!("{step}: {fault}"), field: String::new(), ..fault }
+}
+
+/// Refuses with the text of the first rule that is broken.
+pub(crate) fn refuse_first(rules: &[(bool, &str)]) -> Result<(), Fault> {
+    rules.iter().find(|(is_broken, _)| *is_broken).map_or(Ok(()), |(_, text)| Err(invalid(*text)))
+}
+
+pub(crate) fn of_runtime(error: RuntimeError) -> Fault {
+    match error {
+        RuntimeError::Invalid { field, problem } => Fault::invalid(field, problem),
+        RuntimeError::NoContainer { id } => no_container(&container_id_of(&id)),
+        RuntimeError::ImageMissing { reference, .. } => {
+            Fault::new(ErrorCode::NotFound, format!("No such image: {reference}"))
+        }
+        RuntimeError::NoSpace { .. } => Fault::new(ErrorCode::NoSpace, error.to_string()),
+        RuntimeError::NotExecutable { .. } | RuntimeError::Failed { .. } => {
+            failed(error.to_string())
+        }
+    }
+}
+
+/// Docker's command makes its exit code of this text.
+pub(crate) fn of_start(error: RuntimeError) -> Fault {
+    match error {
+        RuntimeError::NotExecutable { message, .. } => invalid(format!(
+            "failed to create task for container: failed to create shim task: OCI runtime create \
+             failed: runc create failed: unable to start container process: error during \
+             container init: {message}"
+        )),
+        RuntimeError::Invalid { problem, .. } | RuntimeError::Failed { problem, .. } => {
+            failed(problem)
+        }
+        error => of_runtime(error),
+    }
+}

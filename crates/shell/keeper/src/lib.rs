@@ -1,0 +1,171 @@
+//! Standalone containers: those that users make with `run`, and no service.
+//!
+//! Owns: their names, settings and commands, one loop for each, and the events of this node.
+//! Does not know: HTTP, the cluster's state, how a container or a network is made.
+//! Invariant: a command stores a goal and waits. Only the container's loop starts, stops and
+//! removes, as `lifecycle::keep` decides, so the next daemon finishes what this one began.
+
+mod commands;
+mod container;
+mod create;
+mod dependencies;
+mod events;
+mod fault;
+mod networks;
+mod reconcile;
+pub mod request;
+mod run;
+mod settings;
+mod spec;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use membership::Node;
+use ports::runtime::Runtime as _;
+use tokio::task::JoinSet;
+use types::Fault;
+
+pub use commands::{StopOptions, WaitCondition};
+pub use container::{Snapshot, Standalone, Status};
+pub use events::Events;
+pub use fault::{during, not_running};
+pub use lifecycle::keep::Goal;
+pub use settings::{Link, MountPoint, Settings};
+
+/// The standalone containers of this node. Clones share everything.
+#[derive(Clone)]
+pub struct Keeper(Arc<Shared>);
+
+struct Shared {
+    node: Arc<Node>,
+    events: Events,
+    containers: Mutex<BTreeMap<String, Arc<Standalone>>>,
+    /// Ids by name, also of containers that are being made.
+    names: Mutex<BTreeMap<String, String>>,
+    loops: Mutex<JoinSet<()>>,
+}
+
+impl Keeper {
+    /// Takes over the containers of an earlier daemon, and starts those that are due.
+    ///
+    /// # Errors
+    /// The settings of the containers cannot be listed.
+    pub async fn open(node: Arc<Node>) -> Result<Self, Fault> {
+        let events = Events::default();
+        node.runtime.on_event({
+            let events = events.clone();
+            move |event| events.of_runtime(event)
+        });
+        let stored = node.runtime.standalone_settings().await.map_err(fault::of_runtime)?;
+        let attached = node.standalone_attachments();
+        let (containers, names, loops) = Default::default();
+        let keeper = Self(Arc::new(Shared { node, events, containers, names, loops }));
+        for (id, bytes) in stored {
+            keeper.adopt(&id, &bytes, attached.contains(&id)).await;
+        }
+        for id in attached.iter().filter(|id| keeper.node().runtime.facts(id).is_none()) {
+            if let Err(fault) = keeper.node().detach_standalone(id).await {
+                tracing::warn!(container.id = id, %fault, "network of a removed container stays");
+            }
+        }
+        // All goals are known before the first start, which may have to wait for another one.
+        let all = keeper.all();
+        futures::future::join_all(all.iter().map(|one| keeper.catch_up(one))).await;
+        all.into_iter().for_each(|one| keeper.spawn_loop(one));
+        Ok(keeper)
+    }
+
+    async fn adopt(&self, id: &str, bytes: &[u8], attached: bool) {
+        let runtime = &self.node().runtime;
+        match serde_json::from_slice::<Settings>(bytes) {
+            Ok(settings) => {
+                locked(&self.0.names).insert(settings.name.clone(), id.to_owned());
+                // A rename stores the settings first.
+                if runtime.facts(id).is_some_and(|facts| facts.name != settings.name)
+                    && let Err(error) = runtime.rename(id, &settings.name).await
+                {
+                    tracing::warn!(container.id = id, %error, "rename not finished");
+                }
+                let running = self.has_process(id);
+                self.insert(id, settings).publish(|now| {
+                    (now.running, now.attached) = (running, attached);
+                });
+            }
+            // Only the files of `--rm` are not synced, and a power cut may cut those short.
+            Err(error) if error.is_eof() => drop(runtime.remove(id).await),
+            Err(error) => {
+                tracing::error!(container.id = id, %error, "unreadable settings: left as it is");
+            }
+        }
+    }
+
+    /// Ends the loops. Containers go on.
+    pub async fn close(&self) {
+        let mut loops = std::mem::take(&mut *locked(&self.0.loops));
+        loops.shutdown().await;
+    }
+
+    #[must_use]
+    pub fn node(&self) -> &Arc<Node> {
+        &self.0.node
+    }
+
+    #[must_use]
+    pub fn events(&self) -> &Events {
+        &self.0.events
+    }
+
+    /// By the runtime's id. `None` for a task's container.
+    #[must_use]
+    pub fn get(&self, id: &str) -> Option<Arc<Standalone>> {
+        locked(&self.0.containers).get(id).cloned()
+    }
+
+    #[must_use]
+    pub fn all(&self) -> Vec<Arc<Standalone>> {
+        locked(&self.0.containers).values().cloned().collect()
+    }
+
+    fn insert(&self, id: &str, settings: Settings) -> Arc<Standalone> {
+        let container = Arc::new(Standalone::new(id, settings));
+        locked(&self.0.containers).insert(id.to_owned(), Arc::clone(&container));
+        container
+    }
+
+    fn spawn_loop(&self, container: Arc<Standalone>) {
+        let mut loops = locked(&self.0.loops);
+        while loops.try_join_next().is_some() {}
+        loops.spawn(self.clone().reconcile(container));
+    }
+}
+
+/// Finds any container of a node by id, by name, or by the beginning of an id.
+///
+/// # Errors
+/// There is none, or several ids begin so.
+pub fn find(node: &Node, text: &str) -> Result<runtime::ContainerFacts, Fault> {
+    let name = text.trim_start_matches('/');
+    let id = types::task_of_container(text).map_or_else(|| name.to_owned(), |id| id.to_string());
+    if let Some(found) = node.runtime.facts(&id) {
+        return Ok(found);
+    }
+    let mut all = node.runtime.containers();
+    if let Some(at) = all.iter().position(|one| one.name == name) {
+        return Ok(all.swap_remove(at));
+    }
+    // The runtime's id of a standalone container is shown nowhere: a word must not hit it.
+    all.retain(|one| {
+        let by_task = !one.standalone && one.id.starts_with(name);
+        !name.is_empty() && (by_task || types::container_id_of(&one.id).starts_with(name))
+    });
+    match (all.pop(), all.is_empty()) {
+        (Some(one), true) => Ok(one),
+        (None, _) => Err(fault::no_container(text)),
+        _ => Err(fault::invalid(format!("multiple IDs found with provided prefix: {text}"))),
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,211 @@
+//! The networks of a standalone container.
+//!
+//! Owns: `connect` and `disconnect`, and telling the node's network of the stored settings.
+//! Does not know: links, addresses, managers.
+//! Invariant: the settings count. A change that the network refuses is not stored.
+
+use engine::object::create::EndpointSettings;
+use node_network::{EndpointFacts, KnownNetwork, StandaloneNetwork};
+use ports::network::ContainerSetup;
+use types::{ErrorCode, Fault, container_id_of};
+
+use crate::fault::{self, failed, refuse_first};
+use crate::request::{endpoints, ports as published};
+use crate::{Keeper, Settings, Standalone, spec};
+
+impl Keeper {
+    pub async fn connect(
+        &self,
+        container: &Standalone,
+        network: &str,
+        mut endpoint: EndpointSettings,
+    ) -> Result<(), Fault> {
+        let _turn = self.turn(container).await?;
+        let (_, network) = self.node().resolve_network(network).await?;
+        let mut settings = container.draft();
+        if settings.endpoints.iter().any(|(name, _)| *name == network) {
+            if container.snapshot().running {
+                let name = &settings.name;
+                let text = format!("endpoint with name {name} already exists in network {network}");
+                return Err(Fault::new(ErrorCode::PermissionDenied, text));
+            }
+            settings.endpoints.retain(|(name, _)| *name != network);
+        }
+        self.node().check_endpoint(&endpoints::parse(&network, &endpoint)?).await?;
+        endpoint.network_id.clear();
+        settings.endpoints.push((network.clone(), endpoint));
+        endpoints::check_combination(&settings)?;
+        self.change_network(container, settings).await?;
+        let all = self.endpoint_facts(container);
+        for facts in all.iter().filter(|facts| facts.network_name == network) {
+            self.emit_endpoint(container, "connect", facts);
+        }
+        Ok(())
+    }
+
+    /// Also from a network that is gone.
+    pub async fn disconnect(&self, container: &Standalone, network: &str) -> Result<(), Fault> {
+        let _turn = self.turn(container).await?;
+        let mut settings = container.draft();
+        let is_meant = |(name, one): &&(String, EndpointSettings)| {
+            name == network || one.network_id == network
+        };
+        let network = match settings.endpoints.iter().find(is_meant) {
+            Some((name, _)) => name.clone(),
+            None => self.node().resolve_network(network).await?.1,
+        };
+        let Some(at) = settings.endpoints.iter().position(|(name, _)| *name == network) else {
+            let id = container_id_of(&container.id);
+            return Err(failed(format!("container {id} is not connected to network {network}")));
+        };
+        let text = "cannot disconnect container from host network - container was created in host \
+                    network mode";
+        refuse_first(&[(network == "host", text)])?;
+        settings.endpoints.remove(at);
+        let before = self.endpoint_facts(container);
+        self.change_network(container, settings).await?;
+        for facts in before.iter().filter(|facts| facts.network_name == network) {
+            self.emit_endpoint(container, "disconnect", facts);
+        }
+        Ok(())
+    }
+
+    /// `rm --link`.
+    pub async fn unlink(&self, container: &Standalone, alias: &str) -> Result<(), Fault> {
+        let _turn = self.turn(container).await?;
+        let mut settings = container.draft();
+        let at = settings.links.iter().position(|link| link.alias == alias);
+        let at = at.ok_or_else(|| fault::no_container(&format!("{}/{alias}", settings.name)))?;
+        settings.links.remove(at);
+        self.change_network(container, settings).await
+    }
+
+    /// Stores settings, after a namespace that is there has taken them.
+    pub(crate) async fn change_network(
+        &self,
+        container: &Standalone,
+        mut settings: Settings,
+    ) -> Result<(), Fault> {
+        if !container.snapshot().attached {
+            return self.store(container, settings).await;
+        }
+        // The mark lets the next daemon take back a change that this one did not finish.
+        self.store(container, Settings { network_in_flux: true, ..container.draft() }).await?;
+        settings.network_in_flux = false;
+        let changed = match self.apply_network(container, &mut settings).await {
+            Ok(()) => self.store(container, settings).await,
+            refused => refused,
+        };
+        if changed.is_err() {
+            self.repair_network(container).await;
+        }
+        changed
+    }
+
+    /// Brings the namespace back to the stored settings after a change that broke off.
+    pub(crate) async fn repair_network(&self, container: &Standalone) {
+        let mut settings = Settings { network_in_flux: false, ..container.draft() };
+        if container.snapshot().attached
+            && let Err(fault) = self.apply_network(container, &mut settings).await
+        {
+            tracing::warn!(container.name = settings.name, %fault, "network not repaired");
+            return;
+        }
+        self.store_anyway(container, settings).await;
+    }
+
+    async fn apply_network(
+        &self,
+        container: &Standalone,
+        settings: &mut Settings,
+    ) -> Result<(), Fault> {
+        let hosts = self.attach_network(container, settings).await?.hosts;
+        self.node().runtime.set_hosts(&container.id, &hosts).await.map_err(fault::of_runtime)
+    }
+
+    /// Makes or changes the namespace, and notes the ids of its networks in `settings`.
+    pub(crate) async fn attach_network(
+        &self,
+        container: &Standalone,
+        settings: &mut Settings,
+    ) -> Result<ContainerSetup, Fault> {
+        let wanted = self.network_config(&container.id, settings)?;
+        let setup = self.node().attach_standalone(&wanted).await?;
+        container.publish(|now| now.attached = true);
+        let all = self.endpoint_facts(container);
+        for (name, endpoint) in &mut settings.endpoints {
+            if let Some(facts) = all.iter().find(|facts| facts.network_name == *name) {
+                endpoint.network_id = facts.network.to_string();
+            }
+        }
+        Ok(setup)
+    }
+
+    pub(crate) async fn release_network(&self, container: &Standalone) {
+        if !container.snapshot().attached {
+            return;
+        }
+        if let Err(fault) = self.node().detach_standalone(&container.id).await {
+            tracing::warn!(container.id = container.id, %fault, "network not released");
+        }
+        container.publish(|now| now.attached = false);
+    }
+
+    pub(crate) fn network_config(
+        &self,
+        id: &str,
+        settings: &Settings,
+    ) -> Result<StandaloneNetwork, Fault> {
+        let all = settings.endpoints.iter().map(|(name, one)| endpoints::parse(name, one));
+        let mut endpoints = all.collect::<Result<Vec<_>, Fault>>()?;
+        for endpoint in &mut endpoints {
+            if endpoint.network == "bridge" {
+                let links = settings.links.iter().cloned();
+                endpoint.links.extend(links.map(|link| (link.container, link.alias)));
+            }
+            // A link may name a container by its id, or one that is not there yet.
+            for (name, _) in &mut endpoint.links {
+                if let Ok(other) = crate::find(self.node(), name) {
+                    *name = other.name;
+                }
+            }
+        }
+        let mut ports = published::requests(&settings.config, &settings.host)?;
+        if endpoints.iter().all(|one| matches!(one.network.as_str(), "host" | "none")) {
+            ports.clear();
+        }
+        Ok(StandaloneNetwork {
+            id: id.to_owned(),
+            name: settings.name.clone(),
+            hostname: settings.config.hostname.clone(),
+            domainname: settings.config.domainname.clone(),
+            endpoints,
+            ports,
+            hosts: settings.host.extra_hosts.to_vec(),
+            dns: spec::dns(&settings.host),
+        })
+    }
+
+    fn endpoint_facts(&self, container: &Standalone) -> Vec<EndpointFacts> {
+        self.node().network_facts(&container.id).map(|facts| facts.endpoints).unwrap_or_default()
+    }
+
+    pub(crate) fn emit_endpoints(&self, container: &Standalone, action: &str) {
+        for facts in self.endpoint_facts(container) {
+            self.emit_endpoint(container, action, &facts);
+        }
+    }
+
+    fn emit_endpoint(&self, container: &Standalone, action: &str, facts: &EndpointFacts) {
+        let network = facts.network.to_string();
+        let driver = match self.node().network().find(&network) {
+            Ok(KnownNetwork::Own(own)) => own.spec.driver.name(),
+            Ok(KnownNetwork::Cluster(part)) => part.driver.name(),
+            // The node forgets an overlay with its last container there.
+            Err(_) => "overlay",
+        };
+        let id = container_id_of(&container.id);
+        let all = [("container", id.as_str()), ("name", &facts.network_name), ("type", driver)];
+        self.events().emit("network", action, &network, &all);
+    }
+}

@@ -1,0 +1,232 @@
+//! The loop of one container: observe, decide, act.
+//!
+//! Owns: when it wakes, and stopping and removing. Does not know: restart policies.
+//! Invariant: it never holds the turn while it waits for a program, so `kill` overtakes `stop`.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use base::Millis;
+use lifecycle::keep::{Goal, KeepStep, RunExit, RunObservation, Surroundings, decide_keep};
+use nix::libc::SIGKILL;
+use ports::runtime::{ContainerState, Runtime as _};
+use tokio::time::{Instant, sleep_until};
+use types::Fault;
+
+use crate::container::{Pending, Standalone};
+use crate::{Keeper, Settings, StopOptions, fault, locked};
+
+impl Keeper {
+    pub(crate) async fn reconcile(self, container: Arc<Standalone>) {
+        if container.settings().network_in_flux {
+            let _turn = self.catch_up(&container).await;
+            self.repair_network(&container).await;
+        }
+        loop {
+            let deadline = self.perform_steps(&container).await;
+            let now = container.snapshot();
+            if now.removal == Some(Ok(())) {
+                return;
+            }
+            let timer = async {
+                match deadline {
+                    Some(deadline) => sleep_until(deadline).await,
+                    None => pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = container.wake.notified() => {}
+                Ok(_) = self.node().runtime.wait(&container.id), if now.running => {}
+                () = timer => {}
+            }
+        }
+    }
+
+    /// Acts until there is something to wait for. Returns the time of the next look.
+    async fn perform_steps(&self, container: &Standalone) -> Option<Instant> {
+        loop {
+            let mut turn = self.catch_up(container).await;
+            let may_start =
+                container.settings().record.goal == Goal::Running && !container.snapshot().running;
+            // A start by hand waits for nobody.
+            let is_blocked = may_start && turn.starters.is_empty() && self.is_blocked(container);
+            let since = turn.blocked_since.unwrap_or_else(|| self.node().now());
+            turn.blocked_since = is_blocked.then_some(since);
+            match self.decide(container, &turn) {
+                KeepStep::Wait if self.has_process(&container.id) => {
+                    // A start of the last daemon may have come through only now.
+                    container.publish(|now| now.running = true);
+                    return None;
+                }
+                KeepStep::Wait if container.snapshot().running => return None,
+                KeepStep::Wait => {
+                    self.release_network(container).await;
+                    return None;
+                }
+                KeepStep::Sleep(length) => return Some(Instant::now() + length.as_duration()),
+                KeepStep::Start => self.perform_start(container, &mut turn).await,
+                KeepStep::Stop => return Some(self.perform_stop(container, &mut turn).await),
+                KeepStep::Remove => {
+                    turn.clients.clear();
+                    let result = self.perform_removal(container).await;
+                    container.publish(|now| now.removal = Some(result));
+                    return Some(Instant::now() + RETRY_PERIOD);
+                }
+                KeepStep::Finish(_) | KeepStep::Store(_) => {}
+            }
+        }
+    }
+
+    /// Takes the container's turn, and stores first what has happened to it meanwhile.
+    pub(crate) async fn catch_up<'a>(
+        &self,
+        container: &'a Standalone,
+    ) -> tokio::sync::MutexGuard<'a, Pending> {
+        let mut turn = container.turn.lock().await;
+        loop {
+            match self.decide(container, &turn) {
+                KeepStep::Finish(record) => self.finish_run(container, &mut turn, record).await,
+                KeepStep::Store(record) => {
+                    self.store_anyway(container, Settings { record, ..container.draft() }).await;
+                }
+                _ => return turn,
+            }
+            container.wake.notify_one();
+        }
+    }
+
+    fn decide(&self, container: &Standalone, turn: &Pending) -> KeepStep {
+        let now = container.snapshot();
+        let around = Surroundings {
+            now: self.node().now(),
+            boot: self.node().runtime.boot_id(),
+            halted: now.halted,
+            blocked_since: turn.blocked_since,
+        };
+        let seen = self.observe(&container.id);
+        decide_keep(&now.settings.record, now.settings.policy(), &seen, around)
+    }
+
+    fn observe(&self, id: &str) -> RunObservation {
+        let Some(facts) = self.node().runtime.facts(id) else { return RunObservation::NotBegun };
+        let (code, oom, at) = match facts.state {
+            ContainerState::Created => return RunObservation::NotBegun,
+            ContainerState::Running { .. } => return RunObservation::Running(facts.run),
+            ContainerState::Exited(exit) => (exit.code, exit.oom, exit.at),
+            ContainerState::Lost => (LOST_CODE, false, self.node().now()),
+        };
+        // The start time of a lost run may have gone with the machine.
+        let started = facts.started_at.or((code == LOST_CODE).then_some(at));
+        let span = started.map(|started| (started, at));
+        RunObservation::Ended(facts.run, RunExit { code, oom, error: String::new(), span, at })
+    }
+
+    pub(crate) fn has_process(&self, id: &str) -> bool {
+        matches!(self.observe(id), RunObservation::Running(_))
+    }
+
+    /// Sends the signal that is due. Returns the time for the next one.
+    async fn perform_stop(&self, container: &Standalone, turn: &mut Pending) -> Instant {
+        let (runtime, id) = (&self.node().runtime, &container.id);
+        let order =
+            turn.stop.get_or_insert_with(|| StopOptions::default().order(&container.settings()));
+        let was_paused = self.is_paused(container);
+        let first = order.signal.take();
+        let is_over = first == Some(SIGKILL) || Instant::now() >= order.kill_at;
+        let stopped = async {
+            let first = first.filter(|signal| *signal != SIGKILL);
+            for signal in first.into_iter().chain(is_over.then_some(SIGKILL)) {
+                self.send_signal(container, signal).await?;
+            }
+            if is_over {
+                runtime.stop(id, Millis::ZERO).await.map_err(fault::of_runtime)?;
+            } else if was_paused {
+                runtime.unpause(id).await.map_err(fault::of_runtime)?;
+            }
+            Ok::<(), Fault>(())
+        };
+        if let Err(fault) = stopped.await {
+            tracing::warn!(container.id = id, %fault, "container not stopped yet");
+        }
+        if was_paused && order.is_orderly {
+            self.events().standalone(container, "unpause", &[]);
+        }
+        if is_over { Instant::now() + RETRY_PERIOD } else { order.kill_at }
+    }
+
+    pub(crate) async fn send_signal(
+        &self,
+        container: &Standalone,
+        signal: i32,
+    ) -> Result<(), Fault> {
+        self.node().runtime.signal(&container.id, signal).await.map_err(fault::of_runtime)?;
+        self.events().standalone(container, "kill", &[("signal", &signal.to_string())]);
+        Ok(())
+    }
+
+    pub(crate) fn is_paused(&self, container: &Standalone) -> bool {
+        self.node().runtime.facts(&container.id).is_some_and(|facts| facts.paused)
+    }
+
+    async fn perform_removal(&self, container: &Standalone) -> Result<(), Fault> {
+        let settings = container.settings();
+        self.release_network(container).await;
+        self.node().runtime.remove(&container.id).await.map_err(fault::of_runtime)?;
+        if settings.host.auto_remove || settings.record.goal == Goal::RemovedWithVolumes {
+            self.remove_anonymous_volumes(&settings).await;
+        }
+        locked(&self.0.containers).remove(&container.id);
+        locked(&self.0.names).remove(&settings.name);
+        self.events().standalone(container, "destroy", &[]);
+        Ok(())
+    }
+
+    pub(crate) async fn remove_anonymous_volumes(&self, settings: &Settings) {
+        let runtime = &self.node().runtime;
+        for point in settings.volumes().filter(|point| point.anonymous) {
+            let volume = &point.mount.source;
+            if !volume.is_empty()
+                && !runtime.is_volume_used(volume)
+                && let Err(error) = runtime.remove_volume(volume).await
+            {
+                tracing::warn!(volume, %error, "an anonymous volume stays");
+            }
+        }
+    }
+
+    /// Stores the effect of a command, and has the loop look at it.
+    pub(crate) async fn store(
+        &self,
+        container: &Standalone,
+        mut settings: Settings,
+    ) -> Result<(), Fault> {
+        let runtime = &self.node().runtime;
+        runtime.boot_id().clone_into(&mut settings.record.boot);
+        let saved = runtime.save_settings(&container.id, settings.to_bytes()).await;
+        saved.map_err(fault::of_runtime)?;
+        container.publish(|now| now.settings = Arc::new(settings));
+        container.wake.notify_one();
+        Ok(())
+    }
+
+    /// Goes on with a full disk, for changes that the next daemon can do without.
+    pub(crate) async fn store_anyway(&self, container: &Standalone, settings: Settings) {
+        self.try_save(container, &settings).await;
+        container.publish(|now| now.settings = Arc::new(settings));
+        container.wake.notify_one();
+    }
+
+    pub(crate) async fn try_save(&self, container: &Standalone, settings: &Settings) {
+        let saved = self.node().runtime.save_settings(&container.id, settings.to_bytes()).await;
+        if let Err(error) = saved {
+            tracing::warn!(container.id = container.id, %error, "settings not stored");
+        }
+    }
+}
+
+/// Docker's code for a run whose end nobody saw.
+const LOST_CODE: i32 = 255;
+/// Pause after a kill or a removal that failed.
+const RETRY_PERIOD: Duration = Duration::from_secs(5);

@@ -1,0 +1,92 @@
+//! Values that a request leaves out.
+//!
+//! Owns: docker's defaults, and the merge with an image. Does not know: which values are valid.
+//! Invariant: the request wins over the image.
+
+use std::collections::BTreeSet;
+
+use base::Nanos;
+use engine::object::create::{Config, HostConfig, Nullable, Words};
+use ports::runtime::ImageRecord;
+use runtime::{HostFeatures, MASKED_PATHS, READONLY_PATHS};
+use serde_json::Value;
+use types::Fault;
+
+use crate::fault::refuse_first;
+
+pub(super) fn fill_host(host: &mut HostConfig, features: &HostFeatures) {
+    if matches!(host.network_mode.as_str(), "" | "default") {
+        host.network_mode = "bridge".to_owned();
+    }
+    fill(&mut host.log_config.driver, "json-file".to_owned());
+    fill(&mut host.restart_policy.name, "no".to_owned());
+    fill(&mut host.ipc_mode, "private".to_owned());
+    fill(&mut host.runtime, "runc".to_owned());
+    fill(&mut host.cgroupns_mode, if features.unified { "private" } else { "host" }.to_owned());
+    fill(&mut host.shm_size, 64 * 1024 * 1024);
+    fill(&mut host.memory_swap, host.memory.saturating_mul(2));
+    host.pids_limit = host.pids_limit.filter(|limit| *limit > 0);
+    if !host.privileged {
+        let words = |all: &[&str]| all.iter().map(|path| (*path).to_owned()).collect::<Vec<_>>();
+        fill(&mut host.masked_paths, words(MASKED_PATHS).into());
+        fill(&mut host.readonly_paths, words(READONLY_PATHS).into());
+    }
+    let sees_host = host.privileged || host.pid_mode == "host" || host.ipc_mode == "host";
+    if sees_host && !host.security_opt.iter().any(|option| option.starts_with("label")) {
+        host.security_opt.push("label=disable".to_owned());
+    }
+}
+
+/// The settings that an image gives its containers.
+///
+/// # Errors
+/// A value is not of its field's type.
+pub fn image_config(image: &ImageRecord) -> Result<Config, Fault> {
+    let mut whole: Value = serde_json::from_str(&image.config_json).unwrap_or_default();
+    Ok(Config::parse(whole.get_mut("config").map(Value::take).unwrap_or_default())?)
+}
+
+/// Fills in from `image` the settings that `config` leaves out.
+///
+/// # Errors
+/// Neither has a command.
+pub fn merge_config(config: &mut Config, image: Config) -> Result<(), Fault> {
+    fill(&mut config.user, image.user);
+    fill(&mut config.working_dir, image.working_dir);
+    fill(&mut config.stop_signal, image.stop_signal);
+    config.exposed_ports.extend(image.exposed_ports);
+    config.volumes.extend(image.volumes.iter().map(|(path, mark)| (path.clone(), *mark)));
+    if config.volumes.is_empty() {
+        config.volumes = Nullable::default();
+    }
+    config.labels = image.labels.into_iter().chain(std::mem::take(&mut config.labels)).collect();
+    let name = |entry: &String| entry.split('=').next().unwrap_or_default().to_owned();
+    let own: BTreeSet<String> = config.env.iter().map(name).collect();
+    for entry in image.env.iter().filter(|entry| !own.contains(&name(entry))) {
+        config.env.push(entry.clone());
+    }
+    // Another entrypoint does not get the arguments of the image's.
+    if config.entrypoint.is_empty() {
+        if config.cmd.is_empty() {
+            config.cmd = image.cmd;
+        }
+        fill(&mut config.entrypoint, image.entrypoint);
+    } else if *config.entrypoint == [""] {
+        config.entrypoint = Words::from(Vec::new());
+    }
+    if let Some(mut theirs) = image.healthcheck {
+        let own = config.healthcheck.get_or_insert_default();
+        for (own, theirs) in own.lengths().into_iter().zip(theirs.lengths()) {
+            fill::<Nanos>(own, *theirs);
+        }
+        fill(&mut own.retries, theirs.retries);
+        fill(&mut own.test, theirs.test);
+    }
+    refuse_first(&[(config.command().is_empty(), "no command specified")])
+}
+
+fn fill<T: Default + PartialEq>(field: &mut T, default: T) {
+    if *field == T::default() {
+        *field = default;
+    }
+}

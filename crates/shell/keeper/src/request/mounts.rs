@@ -1,0 +1,190 @@
+//! The five ways to ask for a mount, as one list.
+//!
+//! Owns: the notation of `-v`, `--tmpfs` and `--volumes-from`, and which one wins.
+//! Does not know: the host's files and volumes. Invariant: no target stands twice.
+
+use std::collections::BTreeSet;
+
+use engine::object::create::{Config, HostConfig};
+use types::{BindOptions, ErrorCode, Fault, Mount, MountKind, TmpfsOptions, VolumeOptions};
+
+use crate::MountPoint;
+use crate::fault::{failed, invalid, refuse_first};
+
+/// The container's own mounts win over `inherited` ones, and those over the image's volumes.
+/// Anonymous volumes have no name yet.
+pub(crate) fn resolve(
+    config: &Config,
+    host: &HostConfig,
+    inherited: Vec<MountPoint>,
+) -> Result<Vec<MountPoint>, Fault> {
+    let mut all = host.binds.iter().map(|text| parse_bind(text)).collect::<Result<Vec<_>, _>>()?;
+    for mount in &host.mounts {
+        check(mount)?;
+        all.push(point(mount.clone(), if mount.kind == MountKind::Volume { "z" } else { "" }));
+    }
+    host.tmpfs.keys().try_for_each(|target| check_target(target))?;
+    let mut targets = BTreeSet::new();
+    for target in host.tmpfs.keys().chain(all.iter().map(|one| &one.mount.target)) {
+        if !targets.insert(clean(target)) {
+            return Err(invalid(format!("Duplicate mount point: {target}")));
+        }
+    }
+    all.extend(inherited.into_iter().rev().filter(|one| targets.insert(one.mount.target.clone())));
+    for target in config.volumes.keys().map(|path| clean(path)) {
+        check_target(&target)?;
+        if targets.insert(target.clone()) {
+            all.push(point(Mount { target, ..Mount::default() }, ""));
+        }
+    }
+    refuse_first(&[(targets.len() > MOUNTS_MAX, &format!("at most {MOUNTS_MAX} mounts"))])?;
+    for one in all.iter().filter(|one| one.mount.kind == MountKind::Volume) {
+        check_volume(&one.mount, &host.volume_driver)?;
+    }
+    Ok(all)
+}
+
+fn point(mount: Mount, mode: &str) -> MountPoint {
+    let anonymous = mount.kind == MountKind::Volume && mount.source.is_empty();
+    let mount = Mount { target: clean(&mount.target), ..mount };
+    MountPoint { mount, mode: mode.to_owned(), anonymous }
+}
+
+/// The mounts of `--tmpfs`.
+pub(crate) fn tmpfs(host: &HostConfig) -> impl Iterator<Item = Mount> {
+    host.tmpfs.iter().map(|(target, text)| {
+        let words = text.split(',').filter(|word| !word.is_empty());
+        let options = words.map(|word| word.splitn(2, '=').map(str::to_owned).collect()).collect();
+        let tmpfs = Some(TmpfsOptions { options, ..TmpfsOptions::default() });
+        Mount { kind: MountKind::Tmpfs, target: clean(target), tmpfs, ..Mount::default() }
+    })
+}
+
+/// Reads `[SOURCE:]TARGET[:OPTIONS]`.
+fn parse_bind(text: &str) -> Result<MountPoint, Fault> {
+    let wrong = format!("invalid volume specification: '{text}'");
+    let (source, target, mode) = match text.split(':').collect::<Vec<_>>()[..] {
+        ["", ..] => return Err(failed(wrong)),
+        [target] => ("", target, ""),
+        [source, target] => (source, target, ""),
+        [source, target, mode] => (source, target, mode),
+        _ => return Err(failed(wrong)),
+    };
+    let words = parse_mode(mode).ok_or_else(|| failed(format!("invalid mode: {mode}")))?;
+    let propagation = words.iter().find(|word| PROPAGATIONS.contains(word));
+    let is_path = source.starts_with('/');
+    let mount = Mount {
+        kind: if is_path { MountKind::Bind } else { MountKind::Volume },
+        source: if is_path { clean(source) } else { source.to_owned() },
+        target: target.to_owned(),
+        read_only: words.contains(&"ro"),
+        bind: (is_path || propagation.is_some()).then(|| BindOptions {
+            propagation: propagation.copied().unwrap_or_default().to_owned(),
+            create_mountpoint: true,
+            ..BindOptions::default()
+        }),
+        volume: (words.contains(&"nocopy"))
+            .then(|| VolumeOptions { no_copy: true, ..VolumeOptions::default() }),
+        ..Mount::default()
+    };
+    check(&mount).map_err(|why| failed(format!("{wrong}: {why}")))?;
+    Ok(point(mount, if mode.is_empty() && !is_path { "z" } else { mode }))
+}
+
+/// The words of a mode, of which each kind may stand once.
+fn parse_mode(mode: &str) -> Option<Vec<&str>> {
+    let kinds: [&[&str]; 5] = [
+        &["ro", "rw"],
+        &["z", "Z"],
+        &["nocopy"],
+        &["consistent", "cached", "delegated"],
+        &PROPAGATIONS,
+    ];
+    let mut seen = BTreeSet::new();
+    let words = mode.split_terminator(',').map(|word| {
+        seen.insert(kinds.iter().position(|kind| kind.contains(&word))?).then_some(word)
+    });
+    words.collect()
+}
+
+/// Reads `CONTAINER[:ro]`; `true`: read-only.
+pub(crate) fn parse_volumes_from(text: &str) -> Result<(&str, bool), Fault> {
+    refuse_first(&[(text.is_empty(), "volumes-from specification cannot be an empty string")])?;
+    let (name, mode) = text.split_once(':').unwrap_or((text, ""));
+    let words = parse_mode(mode).ok_or_else(|| invalid(format!("invalid mode: {mode}")))?;
+    Ok((name, words.contains(&"ro")))
+}
+
+pub(crate) fn wrong(mount: &Mount, why: &str) -> Fault {
+    invalid(format!("invalid mount config for type \"{}\": {why}", mount.kind.name()))
+}
+
+fn check(mount: &Mount) -> Result<(), Fault> {
+    use MountKind::{Bind, Image, Tmpfs, Volume};
+    let Mount { kind, source, .. } = mount;
+    let propagation = mount.bind.as_ref().map_or("", |bind| &bind.propagation);
+    let of_image = mount.image.as_ref().map(|image| &image.subpath);
+    let subpath = mount.volume.as_ref().map(|volume| &volume.subpath).or(of_image);
+    let leaves = |path: &String| path.starts_with('/') || path.split('/').any(|part| part == "..");
+    let rules = [
+        (mount.bind.is_some() && *kind != Bind, "field BindOptions must not be specified"),
+        (mount.volume.is_some() && *kind != Volume, "field VolumeOptions must not be specified"),
+        (mount.image.is_some() && *kind != Image, "field ImageOptions must not be specified"),
+        (mount.tmpfs.is_some() && *kind != Tmpfs, "field TmpfsOptions must not be specified"),
+        (matches!(kind, Bind | Image) && source.is_empty(), "field Source must not be empty"),
+        (*kind == Tmpfs && !source.is_empty(), "field Source must not be specified"),
+        (*kind == Bind && !source.starts_with('/'), &relative(source)),
+        (
+            !propagation.is_empty() && !PROPAGATIONS.contains(&propagation),
+            &format!("invalid propagation mode: {propagation}"),
+        ),
+        (subpath.is_some_and(leaves), "subpath must be a relative path within the volume"),
+    ];
+    check_target(&mount.target).and(refuse_first(&rules)).map_err(|why| wrong(mount, &why.message))
+}
+
+fn check_target(target: &str) -> Result<(), Fault> {
+    refuse_first(&[
+        (target.is_empty(), "field Target must not be empty"),
+        (!target.starts_with('/'), &relative(target)),
+        (clean(target) == "/", "invalid specification: destination can't be '/'"),
+    ])
+}
+
+fn relative(path: &str) -> String {
+    format!("invalid mount path: '{path}' mount path must be absolute")
+}
+
+fn check_volume(mount: &Mount, default_driver: &str) -> Result<(), Fault> {
+    let name = &mount.source;
+    let driver = mount.volume.as_ref().and_then(|volume| volume.driver.as_ref());
+    let driver = driver.map_or(default_driver, |driver| &driver.name);
+    if !matches!(driver, "" | "local") {
+        let message = format!(
+            "create {name}: error looking up volume plugin {driver}: plugin \"{driver}\" not found"
+        );
+        return Err(Fault::new(ErrorCode::NotFound, message));
+    }
+    match types::check_volume_name("", name) {
+        Err(why) if !name.is_empty() => Err(invalid(format!(
+            "create {name}: {why}. If you intended to pass a host directory, use absolute path"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// The shortest absolute path of the same meaning.
+fn clean(path: &str) -> String {
+    let mut parts = Vec::new();
+    for part in path.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop()),
+            part => parts.push(part),
+        }
+    }
+    format!("/{}", parts.join("/"))
+}
+
+const PROPAGATIONS: [&str; 6] = ["private", "rprivate", "shared", "rshared", "slave", "rslave"];
+const MOUNTS_MAX: usize = 1_024;

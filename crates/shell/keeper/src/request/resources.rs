@@ -1,0 +1,223 @@
+//! Limits of memory, processors, processes and block devices.
+//!
+//! Owns: their checks, at creation and in an update. Does not know: control groups.
+//! Invariant: a limit that the kernel lacks is dropped with a warning, as docker does.
+
+use std::collections::BTreeSet;
+
+use engine::object::create::{DeviceRate, HostConfig};
+use runtime::{HostFeatures, Limits};
+use serde_json::json;
+use types::Fault;
+
+use crate::fault::{conflict, invalid, refuse_first};
+
+pub(crate) fn limits(host: &HostConfig) -> Limits {
+    let rates = |all: &[DeviceRate]| all.iter().map(|one| (one.path.clone(), one.rate)).collect();
+    let weights = host.blkio_weight_device.iter();
+    Limits {
+        memory: host.memory,
+        memory_reservation: host.memory_reservation,
+        memory_swap: host.memory_swap,
+        memory_swappiness: host.memory_swappiness.map(i64::unsigned_abs),
+        oom_kill_disable: host.oom_kill_disable,
+        nano_cpus: host.nano_cpus,
+        cpu_shares: host.cpu_shares,
+        cpu_period: host.cpu_period,
+        cpu_quota: host.cpu_quota,
+        pids: host.pids_limit.unwrap_or(0),
+        cpuset_cpus: host.cpuset_cpus.clone(),
+        cpuset_mems: host.cpuset_mems.clone(),
+        blkio_weight: host.blkio_weight,
+        blkio_weight_devices: weights.map(|one| (one.path.clone(), one.weight.into())).collect(),
+        read_bps: rates(&host.blkio_device_read_bps),
+        write_bps: rates(&host.blkio_device_write_bps),
+        read_iops: rates(&host.blkio_device_read_iops),
+        write_iops: rates(&host.blkio_device_write_iops),
+    }
+}
+
+/// Checks the limits of a new container. Returns warnings.
+pub(super) fn check(host: &mut HostConfig, features: &HostFeatures) -> Result<Vec<String>, Fault> {
+    let text = "You should always set the Memory limit when using Memoryswap limit, see usage";
+    refuse_first(&[(host.memory == 0 && host.memory_swap > 0, text)])?;
+    check_values(host, features)
+}
+
+/// Checks the body of an update by itself. Returns warnings.
+pub(crate) fn check_update(
+    change: &mut HostConfig,
+    features: &HostFeatures,
+) -> Result<Vec<String>, Fault> {
+    super::check_unsupported(change)?;
+    super::check_restart_policy(&change.restart_policy)?;
+    check_values(change, features)
+}
+
+fn check_values(host: &mut HostConfig, features: &HostFeatures) -> Result<Vec<String>, Fault> {
+    host.memory_swappiness = host.memory_swappiness.filter(|value| *value != -1);
+    check_memory(host)?;
+    check_cpu(host, parse_cpuset(&features.cpus).map_or(1, |all| all.len()))?;
+    check_cpuset(("cpus", "CPUs"), &host.cpuset_cpus, &features.cpus)?;
+    check_cpuset(("mems", "memory nodes"), &host.cpuset_mems, &features.mems)?;
+    let is_weight = matches!(host.blkio_weight, 0 | 10..=1_000);
+    refuse_first(&[(!is_weight, "Range of blkio weight is from 10 to 1000")])?;
+    Ok(drop_lacking(host, features))
+}
+
+fn check_memory(host: &HostConfig) -> Result<(), Fault> {
+    let HostConfig { memory, memory_swap: swap, memory_reservation: reservation, .. } = *host;
+    refuse_first(&[
+        (memory != 0 && memory < MEMORY_MIN, "Minimum memory limit allowed is 6MB"),
+        (
+            swap < -1 || (swap > 0 && swap < memory),
+            "Minimum memoryswap limit should be larger than memory limit, see usage",
+        ),
+        (reservation != 0 && reservation < MEMORY_MIN, "Minimum memory reservation allowed is 6MB"),
+        (
+            memory > 0 && memory < reservation,
+            "Minimum memory limit can not be less than memory reservation limit, see usage",
+        ),
+        (
+            host.memory_swappiness.is_some_and(|value| !(0..=100).contains(&value)),
+            "valid memory swappiness range is 0-100",
+        ),
+    ])
+}
+
+fn check_cpu(host: &HostConfig, cpus: usize) -> Result<(), Fault> {
+    let HostConfig { nano_cpus, cpu_period: period, cpu_quota: quota, cpu_shares, .. } = *host;
+    let both = |name| format!("Conflicting options: Nano CPUs and CPU {name} cannot both be set");
+    refuse_first(&[
+        (nano_cpus > 0 && period > 0, &both("Period")),
+        (nano_cpus > 0 && quota > 0, &both("Quota")),
+        (
+            !(0..=cpus as i64 * 1_000_000_000).contains(&nano_cpus),
+            &format!(
+                "range of CPUs is from 0.01 to {cpus}.00, as there are only {cpus} CPUs available"
+            ),
+        ),
+        (
+            cpu_shares < 0,
+            &format!("invalid CPU shares ({cpu_shares}): value must be a positive integer"),
+        ),
+        (
+            !matches!(period, 0 | 1_000..=1_000_000),
+            "CPU cfs period can not be less than 1ms (i.e. 1000) or larger than 1s (i.e. 1000000)",
+        ),
+        ((1..1_000).contains(&quota), "CPU cfs quota can not be less than 1ms (i.e. 1000)"),
+    ])
+}
+
+fn check_cpuset((kind, noun): (&str, &str), text: &str, online: &str) -> Result<(), Fault> {
+    let wrong =
+        || invalid(format!("Invalid value {text} for cpuset {kind}: invalid format: {text}"));
+    let wanted = parse_cpuset(text).ok_or_else(wrong)?;
+    refuse_first(&[(
+        !wanted.is_subset(&parse_cpuset(online).unwrap_or_default()),
+        &format!("Requested {noun} are not available - requested {text}, available: {online}"),
+    )])
+}
+
+/// Reads `0-2,7`.
+fn parse_cpuset(text: &str) -> Option<BTreeSet<u16>> {
+    let mut all = Vec::new();
+    for part in text.split_terminator(',') {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        let range = first.parse::<u16>().ok()?..=last.parse().ok()?;
+        if range.is_empty() || all.len() + range.len() > CPUS_MAX {
+            return None;
+        }
+        all.extend(range);
+    }
+    Some(all.into_iter().collect())
+}
+
+fn drop_lacking(host: &mut HostConfig, features: &HostFeatures) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let mut lacks = |feature: &str, result: &str| {
+        let cause = "or the cgroup is not mounted";
+        warnings.push(format!("Your kernel does not support {feature} {cause}. {result}."));
+    };
+    if host.memory > 0 && host.memory_swap != -1 && !features.swap_limit {
+        lacks("swap limit capabilities", "Memory limited without swap");
+        host.memory_swap = -1;
+    }
+    if !features.swappiness && host.memory_swappiness.take().is_some() {
+        lacks("memory swappiness capabilities", "Memory swappiness discarded");
+    }
+    if !features.oom_kill_disable && std::mem::take(&mut host.oom_kill_disable) {
+        lacks("OomKillDisable", "OomKillDisable discarded");
+    }
+    if !features.blkio_weight && std::mem::take(&mut host.blkio_weight) > 0 {
+        lacks("Block I/O weight", "Weight discarded");
+    }
+    if !features.blkio_weight_device && !host.blkio_weight_device.is_empty() {
+        lacks("Block I/O weight_device", "Weight-device discarded");
+        host.blkio_weight_device.clear();
+    }
+    if host.oom_kill_disable && host.memory == 0 {
+        let text = "OOM killer is disabled for the container, but no memory limit is set, this can \
+                    result in the system running out of resources.";
+        warnings.push(text.to_owned());
+    }
+    warnings
+}
+
+/// Takes over the fields that an update gives; zero leaves a field as it is.
+pub(crate) fn apply_update(host: &mut HostConfig, mut change: HostConfig) -> Result<(), Fault> {
+    check_conflicts(host, &change).map_err(|fault| conflict(fault.message))?;
+    take(&mut host.restart_policy, &mut change.restart_policy);
+    take(&mut host.memory, &mut change.memory);
+    take(&mut host.memory_swap, &mut change.memory_swap);
+    take(&mut host.memory_reservation, &mut change.memory_reservation);
+    take(&mut host.nano_cpus, &mut change.nano_cpus);
+    take(&mut host.cpu_shares, &mut change.cpu_shares);
+    take(&mut host.cpu_period, &mut change.cpu_period);
+    take(&mut host.cpu_quota, &mut change.cpu_quota);
+    take(&mut host.cpuset_cpus, &mut change.cpuset_cpus);
+    take(&mut host.cpuset_mems, &mut change.cpuset_mems);
+    take(&mut host.blkio_weight, &mut change.blkio_weight);
+    take(&mut host.pids_limit, &mut change.pids_limit);
+    host.pids_limit = host.pids_limit.filter(|limit| *limit > 0);
+    // Clients send back what `inspect` showed, so an unchanged value is no change.
+    let (rest, empty, stored) = (json!(change), json!(HostConfig::default()), json!(host));
+    for (field, value) in rest.as_object().into_iter().flatten() {
+        if ![&empty[field], &stored[field], &json!([])].contains(&value) {
+            return Err(Fault::invalid(field, "cannot be updated: make the container anew"));
+        }
+    }
+    check_memory(host)
+}
+
+fn take<T: Default + PartialEq>(field: &mut T, change: &mut T) {
+    if *change != T::default() {
+        *field = std::mem::take(change);
+    }
+}
+
+fn check_conflicts(host: &HostConfig, change: &HostConfig) -> Result<(), Fault> {
+    let text = |new: &str, old: &str| {
+        format!("Conflicting options: {new} cannot be updated as {old} has already been set")
+    };
+    refuse_first(&[
+        (change.nano_cpus > 0 && host.cpu_period > 0, &text("Nano CPUs", "CPU Period")),
+        (change.nano_cpus > 0 && host.cpu_quota > 0, &text("Nano CPUs", "CPU Quota")),
+        (change.cpu_period > 0 && host.nano_cpus > 0, &text("CPU Period", "NanoCPUs")),
+        (change.cpu_quota > 0 && host.nano_cpus > 0, &text("CPU Quota", "NanoCPUs")),
+        (
+            change.memory_swap == 0 && host.memory_swap > 0 && change.memory > host.memory_swap,
+            "Memory limit should be smaller than already set memoryswap limit, update the \
+             memoryswap at the same time",
+        ),
+        (
+            host.auto_remove && !matches!(change.restart_policy.name.as_str(), "" | "no"),
+            "Restart policy cannot be updated because AutoRemove is enabled for the container",
+        ),
+    ])
+}
+
+/// Docker's.
+const MEMORY_MIN: i64 = 6 * 1024 * 1024;
+/// The largest `NR_CPUS` of Linux.
+const CPUS_MAX: usize = 8_192;

@@ -1,0 +1,75 @@
+//! Requests and what becomes of them.
+
+use serde_json::{Value, json};
+
+use super::*;
+
+fn checked(host: &Value) -> Result<CreateRequest, Fault> {
+    let mut request = CreateRequest::parse(json!({ "Image": "a", "HostConfig": host }))?;
+    let features = HostFeatures { cpus: "0-1".into(), swap_limit: true, ..HostFeatures::default() };
+    check(&mut request, &features).map(|_| request)
+}
+
+#[test]
+fn wrong_fields_are_refused_by_name() {
+    for (host, words) in [
+        (json!({ "CpuCount": 1 }), "CpuCount"),
+        (json!({ "KernelMemoryTCP": 1 }), "KernelMemoryTCP"),
+        (json!({ "UsernsMode": "private" }), "user namespace mode"),
+        (json!({ "Memory": -5 }), "memory limit"),
+        (json!({ "CpusetCpus": "1-2" }), "requested 1-2, available: 0-1"),
+        (json!({ "CpusetCpus": "0-65535" }), "cpuset cpus"),
+        (json!({ "Binds": ["/a:/x", "vol:/y/../x/"] }), "Duplicate mount point: /x"),
+        (json!({ "Binds": ["/a:/x:ro,rw"] }), "invalid mode"),
+        (json!({ "Binds": ["../up:/x"] }), "local volume name"),
+        (json!({ "PortBindings": { "80": [{ "HostPort": "9-8" }] } }), "port specification"),
+        (json!({ "ExtraHosts": ["a\nb:192.0.2.1"] }), "--host"),
+        (json!({ "LogConfig": { "Config": { "max-size": "0" } } }), "max-size"),
+        (json!({ "AutoRemove": true, "RestartPolicy": { "Name": "always" } }), "AutoRemove"),
+    ] {
+        let text = checked(&host).unwrap_err().to_string();
+        assert!(text.contains(words), "{host}: {text}");
+    }
+}
+
+#[test]
+fn the_request_wins_over_the_image() {
+    let image = json!({ "Entrypoint": ["e"], "Cmd": ["c"], "Env": ["A=1", "B=1"] });
+    let merged = |own: Value| {
+        let mut config = Config::parse(own).unwrap();
+        merge_config(&mut config, Config::parse(image.clone()).unwrap()).map(|()| config)
+    };
+    let command = |own: Value| merged(own).unwrap().command().join(" ");
+    assert_eq!(command(json!({})), "e c");
+    assert_eq!(command(json!({ "Cmd": ["x"] })), "e x");
+    assert_eq!(command(json!({ "Entrypoint": ["x"] })), "x");
+    assert_eq!(command(json!({ "Entrypoint": [] })), "c");
+    assert!(merged(json!({ "Entrypoint": [""] })).is_err());
+    assert_eq!(*merged(json!({ "Env": ["B"] })).unwrap().env, ["B", "A=1"]);
+}
+
+#[test]
+fn an_update_changes_limits_and_refuses_other_fields() {
+    let mut host = checked(&json!({ "Memory": 1 << 26, "PidsLimit": 5 })).unwrap().host;
+    let change = |body: Value| engine::of_value::<HostConfig>(body).unwrap();
+    let body = json!({ "CpuShares": 9, "PidsLimit": -1, "Devices": [] });
+    resources::apply_update(&mut host, change(body)).unwrap();
+    assert_eq!((host.memory_swap, host.cpu_shares, host.pids_limit), (1 << 27, 9, None));
+    let refused = resources::apply_update(&mut host, change(json!({ "CgroupParent": "/x" })));
+    assert_eq!(refused.unwrap_err().field, "CgroupParent");
+}
+
+#[test]
+fn random_binds_are_refused_or_have_clean_targets() {
+    let pieces = ["/", "/a", ":", ":/", "..", ".", "vol", ":ro", ",z", "é", ""];
+    let (mut random, mut accepted) = (base::IdSource::new(1), 0);
+    for _ in 0..3_000 {
+        let text: String = (0..5).map(|_| pieces[random.below(11) as usize]).collect();
+        let Ok(request) = checked(&json!({ "Binds": [text] })) else { continue };
+        let all = mounts::resolve(&request.config, &request.host, Vec::new()).unwrap();
+        let mut parts = all[0].mount.target.strip_prefix('/').expect(&text).split('/');
+        assert!(parts.all(|part| !["", ".", ".."].contains(&part)), "{text}");
+        accepted += 1;
+    }
+    assert!(accepted > 100);
+}

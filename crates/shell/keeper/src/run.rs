@@ -1,0 +1,189 @@
+//! The beginning and the end of one run.
+//!
+//! Owns: the order of network, runtime, stored record and events. Does not know: why it runs.
+//! Invariant: `die` is emitted when `inspect` shows the end, and before any restart; Compose reads
+//! from these two whether a project has ended.
+
+use std::sync::Arc;
+
+use lifecycle::keep::{Goal, Policy, RunExit, RunRecord};
+use ports::runtime::ContainerState;
+use runtime::{Attach, Reader, StandaloneConfig, Writer};
+use types::{Fault, container_id_of};
+
+use crate::container::{Pending, Standalone};
+use crate::fault::{self, conflict, during, failed, invalid};
+use crate::settings::container_in;
+use crate::{Keeper, Settings, Status, find, spec};
+
+impl Keeper {
+    pub(crate) async fn perform_start(&self, container: &Standalone, turn: &mut Pending) {
+        let waiting = turn.clients.drain(..).filter(|(_, client)| !client.is_closed());
+        let (wishes, clients): (Vec<Attach>, Vec<_>) = waiting.unzip();
+        (turn.stop, turn.blocked_since) = (None, None);
+        let result = self.begin_run(container, wishes).await.map(|streams| {
+            container.publish(|now| now.running = true);
+            self.emit_mounts(container, "mount");
+            self.emit_endpoints(container, "connect");
+            self.events().standalone(container, "start", &[]);
+            for (client, streams) in clients.into_iter().zip(streams) {
+                let _ = client.send(streams);
+            }
+        });
+        if let Err(fault) = &result {
+            // A user who is told of the failure does not expect another try.
+            let is_by_hand = !turn.starters.is_empty();
+            let policy = if is_by_hand { Policy::No } else { container.settings().policy() };
+            self.fail_run(container, fault, policy).await;
+        }
+        for starter in turn.starters.drain(..) {
+            let _ = starter.send(result.clone());
+        }
+    }
+
+    async fn begin_run(
+        &self,
+        container: &Standalone,
+        clients: Vec<Attach>,
+    ) -> Result<Vec<(Reader, Writer)>, Fault> {
+        let (runtime, mut settings) = (&self.node().runtime, container.draft());
+        let mut config = spec::runtime_config(&container.id, &settings)?;
+        self.join_namespaces(&mut settings, &mut config)?;
+        if config.network_of.is_none() {
+            self.check_links(&settings)?;
+            let setup = self.attach_network(container, &mut settings).await;
+            let setup = setup.map_err(during("failed to set up container networking"))?;
+            let inner = &mut config.container;
+            (inner.netns, inner.hosts) = (setup.netns, setup.hosts);
+            inner.resolv_conf = setup.resolv_conf;
+        }
+        let run = settings.record.run;
+        container.publish(|now| now.settings = Arc::new(settings));
+        runtime.arm(&config, run).await.map_err(fault::of_start)?;
+        runtime.start_attached(&container.id, clients).await.map_err(fault::of_start)
+    }
+
+    /// Finds the containers whose namespaces this one shares.
+    fn join_namespaces(
+        &self,
+        settings: &mut Settings,
+        config: &mut StandaloneConfig,
+    ) -> Result<(), Fault> {
+        let spec = &mut config.container.spec;
+        if let Some(name) = settings.network_of() {
+            let other = find(self.node(), name);
+            let other = other
+                .map_err(|why| failed(format!("joining network namespace of container: {why}")))?;
+            let kept = self.get(&other.id).map(|other| other.snapshot());
+            if !matches!(other.state, ContainerState::Running { .. }) {
+                let status = kept.map_or(Status::Exited, |now| now.status()).name();
+                return Err(conflict(format!(
+                    "cannot join network namespace of a non running container: container {} is \
+                     {status}",
+                    other.name
+                )));
+            }
+            if let Some(kept) = kept {
+                settings.config.hostname.clone_from(&kept.settings.config.hostname);
+                spec.hostname.clone_from(&settings.config.hostname);
+            }
+            config.network_of = Some(other.id);
+        }
+        for (kind, mode) in [("PID", &mut spec.host.pid_mode), ("IPC", &mut spec.host.ipc_mode)] {
+            let Some(name) = container_in(mode) else { continue };
+            let step = format!("failed to join {kind} namespace");
+            let other = find(self.node(), name).map_err(during(&step))?.id;
+            if !self.has_process(&other) {
+                return Err(failed(format!("{step}: {}", fault::not_running(&other))));
+            }
+            let is_private = |other: Arc<Standalone>| {
+                matches!(other.settings().host.ipc_mode.as_str(), "private" | "none")
+            };
+            if kind == "IPC" && self.get(&other).is_none_or(is_private) {
+                return Err(invalid(format!(
+                    "{step}: container {}: non-shareable IPC (hint: use IpcMode:shareable for the \
+                     donor container)",
+                    container_id_of(&other)
+                )));
+            }
+            *mode = format!("container:{other}");
+        }
+        Ok(())
+    }
+
+    fn check_links(&self, settings: &Settings) -> Result<(), Fault> {
+        for link in settings.links.iter().filter(|link| !self.has_process(&link.container)) {
+            if let Some(other) = self.node().runtime.facts(&link.container) {
+                return Err(failed(format!(
+                    "cannot link to a non running container: /{} AS /{}/{}",
+                    other.name, settings.name, link.alias
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    async fn fail_run(&self, container: &Standalone, fault: &Fault, policy: Policy) {
+        let mut settings = container.draft();
+        tracing::warn!(container.name = settings.name, %fault, "container not started");
+        let error = fault.to_string();
+        let (code, at) = (exit_code_of(&error), self.node().now());
+        let exit = RunExit { code, error, at, ..RunExit::default() };
+        settings.record = settings.record.finished(settings.record.run, &exit, policy);
+        self.emit_endpoints(container, "disconnect");
+        if settings.record.goal != Goal::Running {
+            self.release_network(container).await;
+        }
+        self.store_anyway(container, settings).await;
+    }
+
+    pub(crate) async fn finish_run(
+        &self,
+        container: &Standalone,
+        turn: &mut Pending,
+        record: RunRecord,
+    ) {
+        let code = record.exit.code.to_string();
+        let seconds = record.exit.span.map_or(0, |(start, end)| end.since(start).0 / 1_000);
+        self.emit_endpoints(container, "disconnect");
+        self.emit_mounts(container, "unmount");
+        let settings = Settings { record, ..container.draft() };
+        let released = async {
+            // A restart keeps the namespace, and with it the address and those who joined it.
+            if settings.record.goal != Goal::Running {
+                self.release_network(container).await;
+            }
+        };
+        tokio::join!(released, self.try_save(container, &settings));
+        container.publish(|now| (now.settings, now.running) = (Arc::new(settings), false));
+        if turn.stop.take().is_some_and(|order| order.is_orderly) {
+            self.events().standalone(container, "stop", &[]);
+        }
+        let more = [("exitCode", code.as_str()), ("execDuration", &seconds.to_string())];
+        self.events().standalone(container, "die", &more);
+    }
+
+    fn emit_mounts(&self, container: &Standalone, action: &str) {
+        let id = container_id_of(&container.id);
+        for mount in container.settings().volumes().map(|point| &point.mount) {
+            let mut all = vec![("container", id.as_str()), ("driver", "local")];
+            if action == "mount" {
+                let writable = if mount.read_only { "false" } else { "true" };
+                all.push(("destination", &mount.target));
+                all.extend([("propagation", ""), ("read/write", writable)]);
+            }
+            self.events().emit("volume", action, &mount.source, &all);
+        }
+    }
+}
+
+/// The exit code of a failed start, which docker reads off the runtime's text.
+fn exit_code_of(error: &str) -> i32 {
+    let has = |words: [&str; 2]| words.iter().any(|word| error.contains(word));
+    match () {
+        () if !error.contains("OCI runtime") => 128,
+        () if has(["executable file not found", "no such file or directory"]) => 127,
+        () if has(["permission denied", "is a directory"]) => 126,
+        () => 128,
+    }
+}

@@ -1,0 +1,90 @@
+//! The stored settings of a standalone container.
+//!
+//! Owns: their format. Does not know: where the runtime keeps the file.
+//! Invariant: fields are only added, and each has a default.
+
+use base::Millis;
+use engine::object::create::{Config, EndpointSettings, HostConfig};
+use lifecycle::keep::{Policy, RunRecord};
+use serde::{Deserialize, Serialize};
+use types::{Mount, MountKind, limits};
+
+/// The user's request with all defaults filled in, and the container's progress.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Settings {
+    pub name: String,
+    pub image_id: String,
+    pub config: Config,
+    pub host: HostConfig,
+    /// By the name of their network, in the order of the interfaces. A network that is made anew
+    /// under its name is found again.
+    pub endpoints: Vec<(String, EndpointSettings)>,
+    /// All but those of `--tmpfs`.
+    pub mounts: Vec<MountPoint>,
+    /// Links on the network `bridge`.
+    pub links: Vec<Link>,
+    /// A connect, disconnect or rename is under way: the namespace may differ from these settings.
+    pub network_in_flux: bool,
+    pub record: RunRecord,
+}
+
+/// A mount whose volume has its name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MountPoint {
+    pub mount: Mount,
+    /// Options of `-v`, as `inspect` shows them.
+    pub mode: String,
+    /// Its volume goes with `rm -v` and `--rm`.
+    pub anonymous: bool,
+}
+
+/// Another container under a name that only this one sees.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Link {
+    /// The runtime's id.
+    pub container: String,
+    pub alias: String,
+}
+
+impl Settings {
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("all keys of maps are strings")
+    }
+
+    pub(crate) fn policy(&self) -> Policy {
+        let policy = &self.host.restart_policy;
+        match policy.name.as_str() {
+            "always" => Policy::Always,
+            "unless-stopped" => Policy::UnlessStopped,
+            "on-failure" => Policy::OnFailure(policy.maximum_retry_count.unsigned_abs()),
+            _ if self.host.auto_remove => Policy::Remove,
+            _ => Policy::No,
+        }
+    }
+
+    pub(crate) fn stop_signal(&self) -> i32 {
+        runtime::signal_number(&self.config.stop_signal).unwrap_or(nix::libc::SIGTERM)
+    }
+
+    pub(crate) fn stop_grace(&self) -> Millis {
+        self.config.stop_timeout.map_or(limits::STOP_GRACE_DEFAULT, crate::request::grace_of)
+    }
+
+    pub(crate) fn volumes(&self) -> impl Iterator<Item = &MountPoint> {
+        self.mounts.iter().filter(|point| point.mount.kind == MountKind::Volume)
+    }
+
+    /// The container whose network this one shares.
+    #[must_use]
+    pub fn network_of(&self) -> Option<&str> {
+        container_in(&self.host.network_mode)
+    }
+}
+
+/// The `X` of a namespace mode `container:X`.
+pub(crate) fn container_in(mode: &str) -> Option<&str> {
+    mode.strip_prefix("container:")
+}

@@ -1,0 +1,118 @@
+//! From docker's settings to the runtime's configuration.
+//!
+//! Owns: the place of each field. Does not know: networks, other containers.
+//! Invariant: a function of its arguments.
+
+use engine::object::create::{self, Config, HostConfig};
+use ports::runtime::ContainerConfig;
+use runtime::StandaloneConfig;
+use types::{
+    ContainerSpec, DeviceRequest, DnsConfig, Fault, Healthcheck, HostOptions, LogDriver,
+    SHIPPING_DRIVERS,
+};
+
+use crate::Settings;
+use crate::request::{mounts, resources, security};
+
+pub(crate) fn runtime_config(id: &str, settings: &Settings) -> Result<StandaloneConfig, Fault> {
+    let Settings { config, host, .. } = settings;
+    let stored = settings.mounts.iter().map(|point| point.mount.clone());
+    let spec = ContainerSpec {
+        image: settings.image_id.clone(),
+        labels: config.labels.clone(),
+        command: config.command(),
+        hostname: config.hostname.clone(),
+        env: config.env.to_vec(),
+        workdir: config.working_dir.clone(),
+        user: config.user.clone(),
+        stop_signal: config.stop_signal.clone(),
+        tty: config.tty,
+        open_stdin: config.open_stdin,
+        mounts: stored.chain(mounts::tmpfs(host)).collect(),
+        healthcheck: healthcheck(config),
+        ..of_host(host)?
+    };
+    let driver = log_driver(host);
+    let (log_file_bytes, log_files) = driver.rotation();
+    Ok(StandaloneConfig {
+        container: ContainerConfig {
+            id: id.to_owned(),
+            name: settings.name.clone(),
+            spec,
+            labels: config.labels.clone(),
+            log_file_bytes,
+            log_files,
+            log_driver: SHIPPING_DRIVERS.contains(&driver.name.as_str()).then_some(driver),
+            ..ContainerConfig::default()
+        },
+        image_name: config.image.clone(),
+        limits: resources::limits(host),
+        domainname: config.domainname.clone(),
+        annotations: host.annotations.clone(),
+        cgroup_parent: host.cgroup_parent.clone(),
+        private_cgroup_namespace: host.cgroupns_mode == "private",
+        masked_paths: host.masked_paths.given().cloned(),
+        readonly_paths: host.readonly_paths.given().cloned(),
+        console_size: (host.console_size != (0, 0)).then_some(host.console_size),
+        stdin_once: config.stdin_once,
+        network_of: None,
+        durable: !host.auto_remove,
+    })
+}
+
+/// The part of a spec that stands in `HostConfig`, without mounts and limits.
+pub(crate) fn of_host(host: &HostConfig) -> Result<ContainerSpec, Fault> {
+    let request = |one: &create::DeviceRequest| DeviceRequest {
+        driver: one.driver.clone(),
+        count: one.count,
+        device_ids: one.device_ids.to_vec(),
+        capabilities: one.capabilities.to_vec(),
+    };
+    Ok(ContainerSpec {
+        groups: host.group_add.to_vec(),
+        read_only: host.readonly_rootfs,
+        cap_add: host.cap_add.to_vec(),
+        cap_drop: host.cap_drop.to_vec(),
+        init: host.init,
+        hosts: host.extra_hosts.to_vec(),
+        dns: Some(dns(host)),
+        sysctls: host.sysctls.clone(),
+        ulimits: host.ulimits.to_vec(),
+        oom_score_adj: host.oom_score_adj,
+        privileges: Some(security::parse(&host.security_opt)?),
+        host: HostOptions {
+            privileged: host.privileged,
+            devices: host.devices.to_vec(),
+            device_cgroup_rules: host.device_cgroup_rules.to_vec(),
+            device_requests: host.device_requests.iter().map(request).collect(),
+            shm_size: host.shm_size.unsigned_abs(),
+            pid_mode: host.pid_mode.clone(),
+            ipc_mode: host.ipc_mode.clone(),
+            uts_mode: host.uts_mode.clone(),
+            storage_opt: host.storage_opt.clone(),
+            ..HostOptions::default()
+        },
+        ..ContainerSpec::default()
+    })
+}
+
+/// A shell that the request names takes the place of the image's.
+fn healthcheck(config: &Config) -> Option<Healthcheck> {
+    let mut check = config.healthcheck.clone()?;
+    if !config.shell.is_empty() && check.test.first().is_some_and(|kind| kind == "CMD-SHELL") {
+        check.test = [&["CMD".to_owned()], &config.shell[..], &check.test[1..]].concat();
+    }
+    Some(check)
+}
+
+pub(crate) fn dns(host: &HostConfig) -> DnsConfig {
+    DnsConfig {
+        nameservers: host.dns.to_vec(),
+        search: host.dns_search.to_vec(),
+        options: host.dns_options.to_vec(),
+    }
+}
+
+pub(crate) fn log_driver(host: &HostConfig) -> LogDriver {
+    LogDriver { name: host.log_config.driver.clone(), options: host.log_config.config.clone() }
+}
