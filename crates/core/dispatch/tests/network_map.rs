@@ -472,6 +472,7 @@ fn a_guest_is_told_of_renamed_and_gone_with_its_node() {
     }
     assert!(world.knows("c").networks.is_empty());
     world.apply(Author::Api, Change::RemoveNode(node_id("b")));
+    world.sessions.remove(&node_id("b"));
     world.tell();
     assert_eq!((world.knows("a").endpoints.len(), world.knows("a").peers.len()), (1, 0));
     assert_eq!(world.view.holder(network, [10, 1, 9, 2].into()), None);
