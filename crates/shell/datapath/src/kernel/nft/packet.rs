@@ -6,7 +6,7 @@
 //! perhaps is about the packet.
 
 use super::expression::{
-    ACCEPT, Base, ConntrackKey, DROP, Family, GOTO, JUMP, Meta, RETURN, VALUE,
+    ACCEPT, Base, ConntrackKey, DROP, Family, GOTO, JUMP, Meta, NEW, RETURN, VALUE,
 };
 use super::expression::{VERDICT, VERDICT_REGISTER};
 use crate::kernel::netlink::{attribute, attributes};
@@ -331,13 +331,19 @@ impl Machine<'_> {
             b"comment" => return,
             b"udp" => libc::IPPROTO_UDP as u8,
             b"tcp" => libc::IPPROTO_TCP as u8,
-            _ => {
+            other => {
                 self.note(PacketDetail::More);
-                return self.doubt();
+                return self.decide(match (other, number(data, 2), self.packet.service) {
+                    (b"conntrack", Some(2 | 3), _) if self.packet.state == NEW => {
+                        takes_new(info).then_some(true)
+                    }
+                    (b"multiport", Some(1), Some((_, port))) => lists_port(info, port),
+                    _ => None,
+                });
             }
         };
         self.note(PacketDetail::More);
-        let short = |at: usize| info.get(at..)?.first_chunk().copied().map(u16::from_ne_bytes);
+        let short = |at: usize| short(info, at);
         // Of the source first: of that nothing is known unless it may be any.
         let ends = (short(0), short(2), short(4), short(6));
         let (Some(from), Some(to), Some(low), Some(high)) = ends else { return self.doubt() };
@@ -389,6 +395,29 @@ impl Members {
     }
 }
 
+/// `true` if an `xt_conntrack_mtinfo2` asks for nothing but states, of which NEW is one.
+fn takes_new(info: &[u8]) -> bool {
+    const STATE: u16 = 1;
+    const STATE_ALIAS: u16 = 1 << 13;
+    let [flags, inverted, states] = [146, 148, 150].map(|at| short(info, at).unwrap_or_default());
+    flags & !STATE_ALIAS == STATE && inverted == 0 && u32::from(states) & NEW != 0
+}
+
+/// Looks for a destination port in an `xt_multiport_v1`; `None` if it is about other ports.
+fn lists_port(info: &[u8], port: u16) -> Option<bool> {
+    const DESTINATION: u8 = 1;
+    let [DESTINATION, count, .., inverted] = *info.first_chunk::<48>()? else { return None };
+    let is_listed = (0..usize::from(count.min(15))).any(|at| {
+        let last = at + usize::from(info[32 + at] != 0);
+        (short(info, 2 + 2 * at)..=short(info, 2 + 2 * last)).contains(&Some(port))
+    });
+    Some(is_listed == (inverted == 0))
+}
+
+fn short(info: &[u8], at: usize) -> Option<u16> {
+    info.get(at..)?.first_chunk().copied().map(u16::from_ne_bytes)
+}
+
 fn number(data: &[u8], kind: u16) -> Option<u32> {
     attribute(data, kind)?.first_chunk().copied().map(u32::from_be_bytes)
 }
@@ -407,3 +436,19 @@ const ETHER_TYPE: u32 = 1;
 const IN_NUMBER: u32 = 4;
 const OUT_NUMBER: u32 = 5;
 const STATUS_DESTINATION_TRANSLATED: u32 = 1 << 5;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_of_ports_has_single_ones_and_ranges() {
+        let mut info = [0; 48];
+        info[..2].copy_from_slice(&[1, 3]);
+        info[2..8].copy_from_slice(&[80, 8000, 8010].map(u16::to_ne_bytes).concat());
+        info[33] = 1;
+        let listed = [80, 81, 8005, 8011].map(|port| lists_port(&info, port));
+        assert_eq!(listed, [true, false, true, false].map(Some));
+        assert_eq!(lists_port(&info[..47], 80), None);
+    }
+}
