@@ -43,6 +43,7 @@ mod scale;
 mod service;
 mod ssh;
 mod standalone;
+mod standalone_networks;
 mod storm;
 mod tls;
 mod unknown_image;
