@@ -107,7 +107,11 @@ impl NodeNetwork {
 
     /// By id, by name, or by the beginning of an id.
     pub fn find(&self, text: &str) -> Result<KnownNetwork, Fault> {
-        pick(self.known(), text)
+        // Every start and stop asks by id, and the list of overlays waits for the data path.
+        match text.parse().ok().and_then(|id| self.own.get(id)) {
+            Some(own) => Ok(KnownNetwork::Own(own)),
+            None => pick(self.known(), text),
+        }
     }
 
     pub fn list(&self, filter: &NetworkFilter) -> Vec<NetworkView> {

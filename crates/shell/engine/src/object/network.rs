@@ -35,10 +35,10 @@ pub struct Network {
     pub ingress: bool,
     pub config_from: ConfigFrom,
     pub config_only: bool,
-    /// Those of the node that answers, by id.
-    pub containers: BTreeMap<String, Container>,
     pub options: BTreeMap<String, String>,
     pub labels: Labels,
+    /// Those of the node that answers, by id.
+    pub containers: BTreeMap<String, Container>,
     #[serde(skip_serializing_if = "is_default")]
     pub peers: Vec<NetworkPeer>,
     /// By name.
@@ -47,6 +47,9 @@ pub struct Network {
     /// Of an encrypted network: the tunnels of the node that answers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tunnels: Option<Vec<TunnelStatus>>,
+    /// Use of the addresses, when one network of a node is asked for.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub status: Option<serde_json::Value>,
 }
 
 impl Network {

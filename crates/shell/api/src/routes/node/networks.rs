@@ -4,7 +4,7 @@
 //! Does not know: how one is made. Invariant: a name that a network of the cluster has means that
 //! one; the node's own of the same name is reached by its id.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engine::object::create::EndpointSettings;
@@ -64,7 +64,7 @@ fn containers(view: &NetworkView) -> BTreeMap<String, Container> {
         let id = engine::object::container_id_of(&container.id);
         let shown = Container {
             name: container.name.clone(),
-            endpoint_id: id.clone(),
+            endpoint_id: types::endpoint_id(&container.id, view.network.id),
             mac_address: container.hardware.clone(),
             ipv4_address: address(false),
             ipv6_address: address(true),
@@ -72,6 +72,32 @@ fn containers(view: &NetworkView) -> BTreeMap<String, Container> {
         (id, shown)
     };
     view.containers.iter().map(one).collect()
+}
+
+/// Counts the addresses in use; as with docker, a subnet's ends and its gateway are among them.
+fn status(view: &NetworkView) -> Option<serde_json::Value> {
+    let network = &view.network;
+    let held = view.containers.iter().flat_map(|container| &container.addresses);
+    let held = held.filter_map(|text| text.split('/').next()?.parse().ok());
+    let count = |subnet: &types::Subnet| {
+        let ends = [subnet.net.network(), subnet.net.broadcast(), subnet.gateway];
+        let ends = ends.into_iter().filter(|address| !subnet.may_hold(*address));
+        let used = ends.chain(network.reserved()).chain(held.clone());
+        let used: BTreeSet<_> = used.filter(|address| subnet.net.contains(address)).collect();
+        let in_range = used.iter().filter_map(|address| subnet.offset_of(*address)).count();
+        let free = subnet.size().saturating_sub(in_range as u64);
+        (subnet.net.to_string(), json!({ "IPsInUse": used.len(), "DynamicIPsAvailable": free }))
+    };
+    let subnets: BTreeMap<_, _> = network.subnets.iter().map(count).collect();
+    (!network.swarm).then(|| json!({ "IPAM": { "Subnets": subnets } }))
+}
+
+/// Docker has 409 for a name that is taken only, and 403 for other conflicts of a node's networks.
+fn forbidden(fault: Fault) -> Fault {
+    match fault.code == ErrorCode::Conflict && !fault.message.ends_with("already exists") {
+        true => Fault::new(ErrorCode::PermissionDenied, fault.message).hint(fault.hint),
+        false => fault,
+    }
 }
 
 /// From this node to the others, in the order of their names.
@@ -137,7 +163,7 @@ async fn find(
     let path = format!("/networks/{}?verbose={verbose}", escaped(name));
     let there = of_cluster::<Network>(server, (Method::GET, &path), headers).await;
     let here = match here {
-        Ok(view) => Some(shown(&view)),
+        Ok(view) => Some(Network { status: status(&view), ..shown(&view) }),
         Err(fault) if fault.code == ErrorCode::NotFound => None,
         Err(fault) => return Err(fault),
     };
@@ -204,7 +230,9 @@ pub(crate) async fn create(server: Server, mut request: ApiRequest) -> Answer {
     }
     let spec = wanted.spec()?;
     let (name, driver) = (spec.name.clone(), spec.driver.name());
-    let id = finish(async move { node.create_network(spec).await }).await?.to_string();
+    let id = finish(async move { node.create_network(spec).await.map_err(forbidden) })
+        .await?
+        .to_string();
     emit(&server, "create", &id, (&name, driver));
     Ok(engine::created(&json!({ "Id": id, "Warning": "" })))
 }
@@ -219,7 +247,7 @@ pub(crate) async fn remove(server: Server, request: ApiRequest) -> Answer {
             }
             let node = Arc::clone(server.node());
             let id = network.id.clone();
-            finish(async move { node.network().remove(&id).await }).await?;
+            finish(async move { node.network().remove(&id).await.map_err(forbidden) }).await?;
             emit(&server, "destroy", &network.id, (&network.name, &network.driver));
             Ok(engine::no_content())
         }
