@@ -18,7 +18,7 @@ use types::ContainerSpec;
 use crate::checks;
 use crate::figure::{Figure, median};
 
-const IMAGE: &str = "bench/busybox:latest";
+pub(crate) const IMAGE: &str = "bench/busybox:latest";
 pub(crate) const BUSYBOX: &str = "/bin/busybox";
 
 /// Medians in milliseconds.
@@ -105,7 +105,7 @@ async fn join(runtime: &ContainerRuntime, container: &str) -> Result<()> {
 }
 
 /// An image with busybox alone, as `docker save` writes one.
-async fn load(runtime: &ContainerRuntime, dir: &Path) -> Result<()> {
+pub(crate) fn make_archive(dir: &Path) -> Result<PathBuf> {
     let root = dir.join("image");
     std::fs::create_dir_all(root.join("fs/bin"))?;
     std::fs::copy(BUSYBOX, root.join("fs/bin/busybox")).context("busybox-static is needed")?;
@@ -128,7 +128,11 @@ async fn load(runtime: &ContainerRuntime, dir: &Path) -> Result<()> {
         json!([{ "Config": "config.json", "RepoTags": [IMAGE], "Layers": ["layer.tar"] }]);
     std::fs::write(root.join("manifest.json"), manifest.to_string())?;
     tar(&["-cf", "image.tar", "layer.tar", "config.json", "manifest.json"], &root)?;
-    let archive = Bytes::from(std::fs::read(root.join("image.tar"))?);
+    Ok(root.join("image.tar"))
+}
+
+async fn load(runtime: &ContainerRuntime, dir: &Path) -> Result<()> {
+    let archive = Bytes::from(std::fs::read(make_archive(dir)?)?);
     let once = futures::stream::iter([Ok(archive)]);
     let mut items = runtime.load_image(Box::pin(once));
     while let Some(item) = items.next().await {

@@ -28,7 +28,7 @@ impl Docker {
     /// `archives` is where a lab of ours has put the image.
     pub(crate) fn start(archives: &Path) -> Result<Self> {
         for program in ["dockerd", "docker"] {
-            if !is_installed(program) {
+            if installed(program).is_none() {
                 bail!("{program} is not installed: it is in the package docker.io");
             }
         }
@@ -84,28 +84,38 @@ impl Docker {
     }
 }
 
-fn is_installed(program: &str) -> bool {
+pub(crate) fn installed(program: &str) -> Option<PathBuf> {
     let paths = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&paths).any(|folder| folder.join(program).exists())
+    std::env::split_paths(&paths).map(|folder| folder.join(program)).find(|path| path.exists())
 }
 
 fn spawn(host: &Host, folder: &Path) -> Result<Child> {
     let log = File::create(folder.join("log"))?;
+    let mut command = Command::new("nsenter");
+    command.arg(format!("--net=/run/netns/{}", host.namespace())).arg("dockerd");
+    add_private_paths(&mut command, folder)?;
+    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
+    Ok(command.spawn()?)
+}
+
+/// Adds the options that keep a dockerd in `folder`.
+pub(crate) fn add_private_paths(command: &mut Command, folder: &Path) -> Result<()> {
     let config = folder.join("daemon.json");
     // The machine's own /etc/docker/daemon.json is none of ours.
     fs::write(&config, "{}")?;
-    let mut command = Command::new("nsenter");
-    command.arg(format!("--net=/run/netns/{}", host.namespace())).arg("dockerd");
     command.arg("--config-file").arg(config);
     command.arg("--data-root").arg(folder.join("data"));
     command.arg("--exec-root").arg(folder.join("exec"));
     command.arg("--pidfile").arg(folder.join("pid"));
     command.arg("--host").arg(format!("unix://{}", folder.join("docker.sock").display()));
-    command.arg("--cgroup-parent").arg(format!("/shoal-bench-{}", std::process::id()));
+    command.arg("--cgroup-parent").arg(cgroup_parent());
     // No rules: the namespace is its own, and nothing is published.
     command.args(["--iptables=false", "--ip6tables=false"]);
-    command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
-    Ok(command.spawn()?)
+    Ok(())
+}
+
+pub(crate) fn cgroup_parent() -> String {
+    format!("/shoal-bench-{}", std::process::id())
 }
 
 impl Swarm for Docker {

@@ -16,6 +16,7 @@ pub mod network;
 pub mod pull;
 pub mod raft;
 pub mod reach;
+pub mod run;
 pub mod scheduler;
 pub mod takeover;
 pub mod tunnel;

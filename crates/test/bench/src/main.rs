@@ -12,8 +12,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use bench::raft::Commits;
 use bench::{
-    Figure, api, containers, create, dns, etcd, network, pull, raft, reach, scheduler, takeover,
-    tunnel,
+    Figure, api, containers, create, dns, etcd, network, pull, raft, reach, run, scheduler,
+    takeover, tunnel,
 };
 use clap::Parser;
 use mimalloc::MiMalloc;
@@ -27,7 +27,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 #[derive(Parser)]
 struct Args {
     /// Which ones: containers, pull, scheduler, raft, failover, create, takeover, network, dns,
-    /// reach, tunnel, api; all without a name
+    /// reach, tunnel, api, run; all without a name
     names: Vec<String>,
     /// Seconds of each measurement of the log
     #[arg(long, default_value_t = 5)]
@@ -35,7 +35,7 @@ struct Args {
     /// Rounds of each measurement; the median is shown
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Trials of a killed leader, and of a task that is to be reached
+    /// Trials of a killed leader, of a task that is to be reached, and of `run --rm` in a round
     #[arg(long, default_value_t = 20)]
     trials: usize,
     /// Prints the bytes of a running task and ends: a process of its own, whose heap is untouched
@@ -65,7 +65,7 @@ impl From<Figure> for Row {
     }
 }
 
-const BENCHMARKS: [&str; 12] = [
+const BENCHMARKS: [&str; 13] = [
     "containers",
     "pull",
     "scheduler",
@@ -78,6 +78,7 @@ const BENCHMARKS: [&str; 12] = [
     "reach",
     "tunnel",
     "api",
+    "run",
 ];
 
 fn main() -> Result<()> {
@@ -138,6 +139,9 @@ fn main() -> Result<()> {
     }
     if wanted("api") {
         show(runtime.block_on(api::measure(args.rounds))?)?;
+    }
+    if wanted("run") {
+        show(run::measure(args.rounds, args.trials)?)?;
     }
     println!("load {}", load());
     Ok(())

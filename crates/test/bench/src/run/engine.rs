@@ -1,0 +1,239 @@
+//! The container engines that are compared, behind the same few calls.
+//!
+//! Owns: their command lines and daemons. Does not know: what is timed.
+//! Invariant: each but runc gives a container a writable layer and a place on its default bridge.
+
+use std::fs::{self, File};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context, Result, ensure};
+use integration::{Host, program};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use serde_json::{Value, json};
+
+use super::sandbox::Sandbox;
+use crate::containers::{BUSYBOX, IMAGE};
+use crate::create::until;
+use crate::docker::{add_private_paths, cgroup_parent, installed};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Shoal,
+    Docker,
+    Podman,
+    Runc,
+}
+
+impl Kind {
+    pub(super) const ALL: [Self; 4] = [Self::Shoal, Self::Docker, Self::Podman, Self::Runc];
+
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Shoal => "shoal",
+            Self::Docker => "dockerd",
+            Self::Podman => "podman",
+            Self::Runc => "runc",
+        }
+    }
+}
+
+pub(super) struct Engine {
+    pub(super) kind: Kind,
+    program: PathBuf,
+    folder: PathBuf,
+    daemon: Option<Child>,
+    sandbox: Sandbox,
+}
+
+impl Engine {
+    /// Returns once it has the image and has run a first container.
+    pub(super) fn start(kind: Kind, host: &Host, archive: &Path) -> Result<Self> {
+        let program = match kind {
+            Kind::Shoal => program("shoal", "SHOAL_BIN", false)?.canonicalize()?,
+            _ => installed(kind.name()).context("it is not installed")?,
+        };
+        let folder = host.data_dir().parent().context("the host has no folder")?.to_owned();
+        let mut engine = Self { kind, program, folder, daemon: None, sandbox: Sandbox::new(host)? };
+        fs::write(engine.folder.join("containers.conf"), PODMAN_CONFIG)?;
+        engine.start_daemon()?;
+        if kind == Kind::Runc {
+            engine.make_bundles(&archive.with_file_name("fs"))?;
+        } else {
+            engine.output(engine.client().args(["image", "load", "-q", "-i"]).arg(archive))?;
+        }
+        engine.run_true()?;
+        let version = engine.output(engine.sandbox.command(&engine.program).arg("--version"))?;
+        println!("run: {}", version.lines().next().unwrap_or_default());
+        Ok(engine)
+    }
+
+    fn socket(&self) -> PathBuf {
+        self.folder.join(if self.kind == Kind::Shoal { "run/shoal.sock" } else { "docker.sock" })
+    }
+
+    /// Waits until its socket takes connections.
+    pub(super) fn start_daemon(&mut self) -> Result<()> {
+        let mut command = self.sandbox.command(&self.program);
+        match self.kind {
+            Kind::Shoal => {
+                command.args(["daemon", "--config", "/dev/null"]);
+                command.arg("--data-dir").arg(self.folder.join("data"));
+                command.arg("--run-dir").arg(self.folder.join("run"));
+            }
+            Kind::Docker => {
+                add_private_paths(&mut command, &self.folder)?;
+                // Without it containers end with the daemon.
+                command.arg("--live-restore");
+            }
+            Kind::Podman | Kind::Runc => return Ok(()),
+        }
+        let mut daemon = self.logged(&mut command)?.spawn()?;
+        let listens = until("the daemon's socket", || {
+            ensure!(daemon.try_wait()?.is_none(), "the daemon ended: {}", self.last_words());
+            Ok(UnixStream::connect(self.socket()).is_ok())
+        });
+        self.daemon = Some(daemon);
+        listens
+    }
+
+    /// Returns `false` for an engine that has no daemon.
+    pub(super) fn stop_daemon(&mut self) -> Result<bool> {
+        let Some(mut daemon) = self.daemon.take() else { return Ok(false) };
+        if daemon.try_wait()?.is_none() {
+            kill(Pid::from_raw(daemon.id().try_into()?), Signal::SIGTERM)?;
+        }
+        until("the daemon's end", || Ok(daemon.try_wait()?.is_some())).map(|()| true)
+    }
+
+    fn client(&self) -> Command {
+        let mut command = match self.kind {
+            Kind::Shoal => Command::new(&self.program),
+            Kind::Docker => Command::new("docker"),
+            Kind::Podman | Kind::Runc => self.sandbox.command(&self.program),
+        };
+        match self.kind {
+            Kind::Shoal | Kind::Docker => {
+                command.env("DOCKER_CONFIG", &self.folder).env_remove("DOCKER_CONTEXT");
+                command.arg("-H").arg(format!("unix://{}", self.socket().display()));
+            }
+            Kind::Podman => {
+                command.env("CONTAINERS_CONF_OVERRIDE", self.folder.join("containers.conf"));
+                command.env_remove("CONTAINER_HOST").env_remove("CONTAINER_CONNECTION");
+                command.arg("--root").arg(self.folder.join("data"));
+            }
+            Kind::Runc => {}
+        }
+        command
+    }
+
+    /// runc has no images: a bundle for each program.
+    fn make_bundles(&self, root: &Path) -> Result<()> {
+        for args in [TRUE, SLEEP] {
+            let bundle = self.folder.join(args[1]);
+            fs::create_dir(&bundle)?;
+            self.output(self.client().args(["spec", "--bundle"]).arg(&bundle))?;
+            let path = bundle.join("config.json");
+            let mut config: Value = serde_json::from_slice(&fs::read(&path)?)?;
+            config["process"]["terminal"] = json!(false);
+            config["process"]["args"] = json!(args);
+            config["root"]["path"] = json!(root);
+            fs::write(path, config.to_string())?;
+        }
+        Ok(())
+    }
+
+    /// `mode` is `--rm` or `-d`.
+    fn run(&self, mode: &str, number: usize, args: &[&str]) -> Command {
+        let mut command = self.client();
+        command.arg("run");
+        if self.kind == Kind::Podman {
+            command.args(["--cgroup-parent", &cgroup_parent()]);
+        }
+        if self.kind == Kind::Runc {
+            command.args((mode == "-d").then_some(mode));
+            command.arg("--bundle").arg(self.folder.join(args[1]));
+            command.arg(format!("shoal-bench-{}-{number}", std::process::id()));
+        } else {
+            command.args([mode, "--pull", "never", IMAGE]).args(args);
+        }
+        command
+    }
+
+    pub(super) fn run_true(&self) -> Result<()> {
+        self.output(&mut self.run("--rm", 0, TRUE)).map(drop)
+    }
+
+    pub(super) fn run_at_once(&self, count: usize) -> Result<()> {
+        let spawn = |number| Ok(self.logged(&mut self.run("-d", number, SLEEP))?.spawn()?);
+        let mut failed = 0;
+        for mut client in (0..count).map(spawn).collect::<Result<Vec<Child>>>()? {
+            failed += usize::from(!client.wait()?.success());
+        }
+        ensure!(failed == 0, "{failed} containers did not start: {}", self.last_words());
+        Ok(())
+    }
+
+    pub(super) fn running(&self) -> Result<Vec<String>> {
+        let list = if self.kind == Kind::Runc { "list" } else { "ps" };
+        Ok(self.output(self.client().args([list, "-q"]))?.lines().map(str::to_owned).collect())
+    }
+
+    pub(super) fn remove_all(&self) -> Result<()> {
+        let (words, at_once): (&[&str], _) = match self.kind {
+            Kind::Shoal | Kind::Docker => (&["rm", "-f"], usize::MAX),
+            Kind::Podman => (&["rm", "-f", "-t", "0"], usize::MAX),
+            Kind::Runc => (&["delete", "-f"], 1),
+        };
+        let remove = |ids| self.output(self.client().args(words).args(ids)).map(drop);
+        self.running()?.chunks(at_once).try_for_each(remove)
+    }
+
+    /// No pipes: a detached container of runc would keep them open.
+    fn logged<'a>(&self, command: &'a mut Command) -> Result<&'a mut Command> {
+        let log = File::options().create(true).append(true).open(self.folder.join("log"))?;
+        Ok(command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log))
+    }
+
+    fn output(&self, command: &mut Command) -> Result<String> {
+        let output = self.logged(command)?.stdout(Stdio::piped()).output()?;
+        ensure!(output.status.success(), "{command:?}: {}", self.last_words());
+        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    }
+
+    fn last_words(&self) -> String {
+        let log = fs::read_to_string(self.folder.join("log")).unwrap_or_default();
+        let lines: Vec<&str> = log.lines().collect();
+        lines[lines.len().saturating_sub(3)..].join("\n")
+    }
+}
+
+impl Drop for Engine {
+    fn drop(&mut self) {
+        // The lab ends what is left.
+        drop(self.remove_all());
+        drop(self.stop_daemon());
+        let own = format!(".*{}\\(/.*\\)?", cgroup_parent());
+        let empty_cgroups = ["/sys/fs/cgroup", "-type", "d", "-regex", &own, "-delete"];
+        drop(self.output(Command::new("find").args(empty_cgroups)));
+    }
+}
+
+const TRUE: &[&str] = &[BUSYBOX, "true"];
+const SLEEP: &[&str] = &[BUSYBOX, "sleep", "1000"];
+/// The sandbox has no systemd, and an unpacked podman has its helpers beside it.
+const PODMAN_CONFIG: &str = r#"
+[containers]
+log_driver = "k8s-file"
+default_ulimits = []
+[network]
+network_backend = "netavark"
+network_config_dir = "/run/networks"
+firewall_driver = "nftables"
+[engine]
+cgroup_manager = "cgroupfs"
+events_logger = "file"
+helper_binaries_dir = ["$BINDIR/../lib/podman", "$BINDIR/../libexec/podman"]
+"#;
