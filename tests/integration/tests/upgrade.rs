@@ -1,4 +1,4 @@
-//! A cluster of an earlier release becomes one of this release, node by node.
+//! A cluster of an earlier release becomes one of this release, node by node; and the way back.
 //!
 //! Owns: what must hold at each step. Does not know: how that release is built;
 //! `tests/upgrade/run` names it with `SHOAL_BIN`, and this one with `SHOAL_NEW_BIN`.
@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use integration::{Host, IMAGE, LONG, Lab, joined, program, wait_until};
+use integration::{Host, IMAGE, LONG, Lab, joined, load_image, program, wait_until};
 
 fn tasks(host: &Host) -> BTreeSet<String> {
     let tasks = host.wait_for_running("web", 3, LONG).unwrap();
@@ -68,4 +68,44 @@ fn every_manager_deploys_at_every_step_and_no_container_is_replaced() {
         first.shoal(&["swarm", "ca", "--rotate", "-q"])?.ok().map(|_| true)
     })
     .unwrap();
+}
+
+#[test]
+fn an_earlier_release_refuses_a_standalone_container_and_harms_nothing() {
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    let shoal =
+        |line: &str| host.shoal(&line.split(' ').collect::<Vec<_>>()).unwrap().ok().unwrap();
+    let choose = |variable| host.start_build(program("shoal", variable, false).unwrap());
+    choose("SHOAL_NEW_BIN");
+    host.start().unwrap();
+    load_image(&lab).unwrap();
+    for (name, port) in [("running", 8080), ("stopped", 8081)] {
+        shoal(&format!("run -d --name {name} -p {port}:80 -v /bin/busybox:/busybox:ro {IMAGE}"));
+        shoal(&format!("exec {name} /busybox ln -s {name} /kept"));
+    }
+    shoal("stop -t 0 stopped");
+    let state = || shoal("inspect -f {{.State.Status}},{{.State.Pid}} running stopped");
+    let rules = || host.inside("nft", &["--stateless", "list", "ruleset"]).unwrap().ok().unwrap();
+    let state_before = state();
+    host.stop().unwrap();
+    let (rules_before, logged) = (rules(), host.log().len());
+    assert!(rules_before.contains("8080"), "{rules_before}");
+
+    choose("SHOAL_BIN");
+    host.spawn().unwrap();
+    wait_until("the earlier daemon's end", LONG, || Ok(host.ended()?.is_some())).unwrap();
+    let (log, directory) = (host.log().split_off(logged), host.data_dir());
+    assert_eq!(host.ended().unwrap().unwrap(), "exit status: 1", "{log}");
+    let reason = log.lines().find(|line| line.starts_with("shoal daemon:")).unwrap_or_default();
+    assert!(reason.contains("format") && reason.contains(directory.to_str().unwrap()), "{log}");
+    assert_eq!(rules(), rules_before);
+
+    choose("SHOAL_NEW_BIN");
+    host.start().unwrap();
+    assert_eq!(state(), state_before);
+    shoal("start stopped");
+    for name in ["running", "stopped"] {
+        assert_eq!(shoal(&format!("exec {name} /busybox readlink /kept")).trim(), name);
+    }
 }

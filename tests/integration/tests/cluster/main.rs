@@ -39,6 +39,7 @@ mod node_networks;
 mod paths;
 mod registry;
 mod rolling;
+mod run_command;
 mod scale;
 mod service;
 mod ssh;
