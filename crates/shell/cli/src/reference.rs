@@ -17,8 +17,9 @@ pub fn markdown(command: &Command) -> String {
          Generated from the definitions in `crates/shell/cli` by `cargo xtask docs`; do not \
          edit.\n\n\
          Exit codes: 0 done, 1 failed, 124 `--wait-timeout` ended first, 125 the command line is \
-         wrong. `shoal run` ends with the code of its program, or with 125 when the container cannot \
-         be created or started, 126 when the program cannot be executed, 127 when it is not found.\n",
+         wrong. `shoal run` ends with the code of its program, or with 125 when the container \
+         cannot be created or started, 126 when the program cannot be executed, 127 when it is \
+         not found.\n",
     );
     let mut root = command.clone();
     root.build();

@@ -242,7 +242,8 @@ async fn follow(answer: Response<engine::Body>, quiet: bool) -> Result<Vec<Strin
             Progress { error, .. } if !error.is_empty() => return Err(CliError::failed(error)),
             Progress { stream, .. } if !stream.is_empty() => said.push(stream),
             Progress { detail: Some(_), .. } => bars.show(&line),
-            Progress { status, .. } => said.push(status),
+            Progress { status, id, .. } if id.is_empty() => said.push(status),
+            Progress { status, id, .. } => said.push(format!("{id}: {status}")),
         }
     }
     Ok(said)
