@@ -28,10 +28,11 @@ UHTTPD = {
     "usr/sbin/run_uhttpd": b"#!/bin/sh\ntrap exit TERM\nhttpd -f -p 80 -h /tmp &\nwait\n",
     "etc/config/uhttpd": b"# Read by bollard's tests of exec.\nconfig uhttpd main\n",
 }
+ALPINE = {"etc/passwd": PASSWD + b"postgres:x:70:70::/home:/bin/sh\n", "var/opt/.keep": b""}
 # Names, configuration, further files.
 STAND_INS = [
     (["busybox:latest"], {"Cmd": ["sh"]}, {}),
-    (["alpine:3.10", "alpine:latest"], {"Cmd": ["/bin/sh"]}, {}),
+    (["alpine:3.10", "alpine:latest"], {"Cmd": ["/bin/sh"]}, ALPINE),
     (["hello-world:latest", "hello-world:linux"], {"Cmd": ["/hello"]}, {"hello": HELLO}),
     (["fussybeaver/uhttpd:latest"], {"Cmd": ["/usr/sbin/run_uhttpd"]}, UHTTPD),
 ]
@@ -52,7 +53,7 @@ def add(archive, name, data=b"", mode=0o644, kind=tarfile.REGTYPE, link=""):
     archive.addfile(entry, io.BytesIO(data))
 
 
-def layer(programs):
+def layer(files):
     busybox = shutil.which("busybox")
     commands = subprocess.run([busybox, "--list"], capture_output=True, text=True, check=True)
     data = io.BytesIO()
@@ -64,16 +65,14 @@ def layer(programs):
         for command in commands.stdout.split():
             if command != "busybox":
                 add(archive, "bin/" + command, mode=0o777, kind=tarfile.SYMTYPE, link="busybox")
-        add(archive, "etc/passwd", PASSWD)
-        add(archive, "etc/group", GROUP)
-        for name, text in programs.items():
-            add(archive, name, text, 0o755)
+        for name, text in {"etc/passwd": PASSWD, "etc/group": GROUP, **files}.items():
+            add(archive, name, text, 0o755 if text.startswith(b"#!") else 0o644)
     return data.getvalue()
 
 
-def image(settings, programs):
+def image(settings, files):
     """Returns layer, configuration and manifest."""
-    content = layer(programs)
+    content = layer(files)
     config = json.dumps({
         "architecture": "amd64",
         "os": "linux",
@@ -115,8 +114,8 @@ def send(method, url, data, kind="application/octet-stream"):
 
 
 def push(registry):
-    for names, settings, programs in STAND_INS:
-        content, config, manifest = image(settings, programs)
+    for names, settings, files in STAND_INS:
+        content, config, manifest = image(settings, files)
         # A mirror is asked for the long name.
         for name in names + ["library/" + name for name in names if "/" not in name]:
             repository, tag = name.split(":")
