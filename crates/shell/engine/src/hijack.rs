@@ -4,6 +4,8 @@
 //! Does not know: what is written. Invariant: a client that does not ask for one gets an answer
 //! whose body is what would be written, and writes nothing itself.
 
+use std::time::Duration;
+
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
@@ -12,7 +14,12 @@ use crate::answer::Body;
 
 /// A connection that will be taken over, once the answer has been sent.
 #[derive(Debug)]
-pub struct Hijack(OnUpgrade);
+pub struct Hijack {
+    upgrade: OnUpgrade,
+    /// docker-py, and Ansible's copy of it, read the answer's head through a buffer and then turn
+    /// to the bare socket: output that has come by then is lost.
+    loses_early_output: bool,
+}
 
 /// The connection itself.
 pub type HijackedStream = TokioIo<Upgraded>;
@@ -20,7 +27,10 @@ pub type HijackedStream = TokioIo<Upgraded>;
 impl Hijack {
     pub(crate) fn of(request: &mut Request<Body>) -> Option<Self> {
         let wants = request.headers().contains_key(header::UPGRADE);
-        wants.then(|| Self(hyper::upgrade::on(request)))
+        let agent = request.headers().get(header::USER_AGENT).and_then(|agent| agent.to_str().ok());
+        let loses_early_output =
+            agent.is_some_and(|agent| agent.contains("python") || agent.contains("ansible"));
+        wants.then(|| Self { upgrade: hyper::upgrade::on(request), loses_early_output })
     }
 
     /// The answer that grants it. `None` from the future: the client is gone.
@@ -34,6 +44,16 @@ impl Hijack {
         headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
         headers.insert(header::UPGRADE, HeaderValue::from_static("tcp"));
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-        (response, async { self.0.await.ok().map(TokioIo::new) })
+        let taken = async move {
+            let stream = self.upgrade.await.ok()?;
+            if self.loses_early_output {
+                tokio::time::sleep(HEAD_START).await;
+            }
+            Some(TokioIo::new(stream))
+        };
+        (response, taken)
     }
 }
+
+/// Time for such a client to read the head. dockerd gives it the time that runc takes to start.
+const HEAD_START: Duration = Duration::from_millis(100);
