@@ -39,6 +39,8 @@ pub struct ExecConfig {
     pub privileged: bool,
     /// Rows and columns of the terminal.
     pub window: Option<(u16, u16)>,
+    /// Kept for the API, which watches for them; empty for the default ones.
+    pub detach_keys: String,
 }
 
 /// A program that was asked for.

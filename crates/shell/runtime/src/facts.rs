@@ -261,12 +261,18 @@ impl ContainerRuntime {
     }
 
     /// Removes images that no container uses: those without a name, or all. Answers docker's lines
-    /// and the bytes that are free now.
-    pub async fn prune_images(&self, all: bool) -> Result<(Vec<String>, u64), RuntimeError> {
+    /// and the bytes that are free now. `among` has the ids of those that may go.
+    pub async fn prune_images(
+        &self,
+        among: &[String],
+        all: bool,
+    ) -> Result<(Vec<String>, u64), RuntimeError> {
         let used: Vec<String> =
             self.inner.all_containers().iter().map(|c| c.record.image_id.clone()).collect();
         let unused = |image: &crate::image::StoredImage| {
-            !used.contains(&image.id) && (all || image.references.is_empty())
+            among.contains(&image.id)
+                && !used.contains(&image.id)
+                && (all || image.references.is_empty())
         };
         let (mut lines, mut bytes) = (Vec::new(), 0);
         for image in self.inner.store.list().into_iter().filter(unused) {

@@ -70,6 +70,7 @@ pub(crate) async fn create(keeper: Keeper, mut request: ApiRequest) -> Answer {
         stdin: wanted.attach_stdin,
         privileged: wanted.privileged,
         window: wanted.console_size,
+        detach_keys: wanted.detach_keys,
     };
     let id = node.runtime.create_exec(&facts.id, config).map_err(|error| fault(&error))?;
     keeper.events().container(&facts, &action, &[("execID", &id)]);
@@ -117,7 +118,7 @@ pub(crate) async fn start(keeper: Keeper, mut request: ApiRequest) -> Answer {
         return Ok(engine::empty());
     }
     let tty = facts.config.tty;
-    let keys = if tty { Keys::parse("")? } else { Keys::none() };
+    let keys = if tty { Keys::parse(&facts.config.detach_keys)? } else { Keys::none() };
     let id = facts.id.clone();
     let started = runtime.start_exec(&id, Some(wanted)).await;
     let abandoned = OnDisconnect::HangsUp { typed_into: facts.config.stdin };

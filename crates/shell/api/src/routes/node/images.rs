@@ -265,7 +265,10 @@ pub(crate) async fn pull(keeper: Keeper, request: ApiRequest) -> Answer {
     let shown = familiar(&name.to_string()).to_owned();
     let before = node.runtime.find_image(&reference).await.ok().flatten().map(|image| image.id);
     let items = node.runtime.pull_image(&reference, login(&request));
-    let first = Progress::status(format!("Pulling from {}", familiar(&name.repository())));
+    let first = Progress {
+        id: name.tag.clone().or(name.digest.clone()).unwrap_or_default(),
+        ..Progress::status(format!("Pulling from {}", name.path))
+    };
     let lines = items.flat_map(move |item| {
         futures::stream::iter(match item {
             Ok(PullItem::Progress(step)) => {
@@ -405,9 +408,17 @@ pub(crate) async fn remove(keeper: Keeper, request: ApiRequest) -> Answer {
 
 pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
     let node = keeper.node();
-    let filters = request.query.filters(&["dangling"])?;
+    let filters = request.query.filters(&["dangling", "label", "label!", "until"])?;
     let only_dangling = filters.flag("dangling")?.unwrap_or(true);
-    let pruned = node.runtime.prune_images(!only_dangling).await;
+    let until = engine::until(&filters, node.now())?;
+    let mut images = summaries(node).await?;
+    images.retain(|image| {
+        filters.labels("label", &image.labels)
+            && (filters.values("label!").is_empty() || !filters.labels("label!", &image.labels))
+            && until.is_none_or(|until| image.created * 1_000 < until.0)
+    });
+    let among: Vec<String> = images.into_iter().map(|image| image.id).collect();
+    let pruned = node.runtime.prune_images(&among, !only_dangling).await;
     let (lines, bytes) = pruned.map_err(|error| fault(&error))?;
     let report = json!({ "ImagesDeleted": removed(&lines), "SpaceReclaimed": bytes });
     let ids = lines.iter().filter_map(|line| line.strip_prefix("Deleted: "));

@@ -76,7 +76,8 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     }
     if !matches!(wanted.driver.as_str(), "" | "local") {
         let message = format!("volume driver `{}`: plugins are not supported", wanted.driver);
-        return Err(absent(message).hint("the driver local mounts nfs, cifs and tmpfs, too"));
+        return Err(Fault::new(ErrorCode::NotFound, message)
+            .hint("the driver local mounts nfs, cifs and tmpfs, too"));
     }
     let mut volume = Volume::default();
     (volume.options, volume.labels) = (wanted.driver_opts, wanted.labels);
