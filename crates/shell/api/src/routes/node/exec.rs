@@ -87,6 +87,7 @@ fn action(word: &str, args: &[String]) -> String {
 #[serde(rename_all = "PascalCase", default)]
 struct Start {
     detach: bool,
+    tty: bool,
     console_size: Option<(u16, u16)>,
 }
 
@@ -120,6 +121,8 @@ pub(crate) async fn start(keeper: Keeper, mut request: ApiRequest) -> Answer {
     let tty = facts.config.tty;
     let keys = if tty { Keys::parse(&facts.config.detach_keys)? } else { Keys::none() };
     let id = facts.id.clone();
+    // A client that does not say `Tty` again reads frames, also of a terminal.
+    let tty = tty && start.tty;
     let started = runtime.start_exec(&id, Some(wanted)).await;
     let abandoned = OnDisconnect::HangsUp { typed_into: facts.config.stdin };
     answer(&mut request, started, tty, (keys, abandoned))
