@@ -140,9 +140,10 @@ impl Daemon {
     pub(crate) async fn take_over(
         &mut self,
         path: &str,
-        body: &impl Serialize,
+        body: Option<&Json>,
     ) -> Result<(String, HijackedStream), CliError> {
-        let body = serde_json::to_vec(body).map_err(|error| CliError::senseless(&error))?;
+        // A body that the daemon does not read would be the program's first input.
+        let body = body.map(Json::to_string).unwrap_or_default();
         let mut request = request(Method::POST, path, engine::text(body).into_body())?;
         let kind = HeaderValue::from_static("application/json");
         request.headers_mut().insert(header::CONTENT_TYPE, kind);

@@ -78,7 +78,7 @@ pub(super) async fn exec(daemon: &mut Daemon, args: &Exec) -> Result<(), CliErro
     if args.detach {
         return daemon.post(&format!("{path}/start"), &start).await;
     }
-    let (_, taken) = daemon.take_over(&format!("{path}/start"), &start).await?;
+    let (_, taken) = daemon.take_over(&format!("{path}/start"), Some(&start)).await?;
     let streams = Streams { stdin: args.interactive, stdout: true, stderr: true, tty: args.tty };
     let session = Session::new(&path, streams, &args.detach_keys, &[]);
     session.run(daemon, taken, async { Ok(0) }).await?;

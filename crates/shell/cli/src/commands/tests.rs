@@ -68,6 +68,10 @@ impl Fake {
                 seen.updates.extend(path.ends_with("/connect").then_some(body));
                 networks(head.method.as_str(), path)
             }
+            ("GET", "/containers/box/json") => Ok(engine::json(&json!({ "Id": "box" }))),
+            ("POST", "/containers/box/attach") => {
+                Err(Fault::new(ErrorCode::Conflict, format!("a body of {} bytes", bytes.len())))
+            }
             ("GET", "/tasks") => Ok(engine::json(&json!([]))),
             ("GET", "/shoal/logs") => {
                 seen.asked.push(asked);
@@ -152,6 +156,12 @@ impl Stage {
     fn asked(&self) -> Vec<String> {
         std::mem::take(&mut self.fake.0.lock().unwrap().asked)
     }
+}
+
+#[tokio::test]
+async fn attach_has_no_body_that_the_program_could_take_for_input() {
+    let error = Stage::set().run("start -i box").await.unwrap_err();
+    assert_eq!(error.message, "a body of 0 bytes");
 }
 
 #[tokio::test]

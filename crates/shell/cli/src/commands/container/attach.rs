@@ -14,7 +14,9 @@ use serde_json::Value as Json;
 use super::control::{ExitStatus, in_order};
 use super::path_of;
 use crate::client::{Daemon, read, request};
-use crate::commands::session::{ALL_SIGNALS, ENDING_SIGNALS, Session, check_terminal, ended_with};
+use crate::commands::session::{
+    ALL_SIGNALS, ENDING_SIGNALS, Session, check_terminal, ended_with, window,
+};
 use crate::create::Streams;
 use crate::detach_keys::DetachKeys;
 use crate::error::CliError;
@@ -86,6 +88,11 @@ pub(super) async fn attach(daemon: &mut Daemon, args: &Attach) -> Result<(), Cli
     check_terminal(foreground.streams)?;
     let exit = begin_wait(daemon, &path, "not-running").await?;
     let (_, taken) = join(daemon, &path, foreground.streams, foreground.keys).await?;
+    if let Some((rows, columns)) = window().filter(|_| foreground.streams.tty) {
+        // The session sets the true size: at that change a shell draws its prompt again.
+        let resize = format!("{path}/resize?h={}&w={columns}", rows.saturating_add(1));
+        drop(daemon.act(Method::POST, &resize).await);
+    }
     ended_with(foreground.session().run(daemon, taken, exit).await?)
 }
 
@@ -154,7 +161,7 @@ async fn join(
 ) -> Result<(String, HijackedStream), CliError> {
     let (Streams { stdin, stdout, stderr, .. }, keys) = (streams, escaped(keys.text()));
     let query = format!("stream=1&stdin={stdin}&stdout={stdout}&stderr={stderr}&detachKeys={keys}");
-    daemon.take_over(&format!("{path}/attach?{query}"), &()).await
+    daemon.take_over(&format!("{path}/attach?{query}"), None).await
 }
 
 /// Returns once the daemon has begun to wait, which the head of its answer says.
