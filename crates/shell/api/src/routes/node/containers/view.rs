@@ -178,7 +178,10 @@ pub(super) fn endpoint(asked: &EndpointSettings, live: Option<&EndpointFacts>) -
         shown["NetworkID"] = json!(live.network.to_string());
     }
     shown["EndpointID"] = json!(live.map_or("", |one| &one.endpoint_id));
-    shown["MacAddress"] = json!(live.map_or("", |one| &one.mac));
+    // Before the first start the one that was asked for is shown.
+    if live.is_some() || !asked.network_id.is_empty() {
+        shown["MacAddress"] = json!(live.map_or("", |one| &one.mac));
+    }
     shown["Gateway"] = text(live.and_then(|one| one.gateway4));
     shown["IPAddress"] = text(v4.map(|(address, _)| address));
     shown["IPPrefixLen"] = json!(v4.map_or(0, |(_, length)| length));
