@@ -130,6 +130,8 @@ impl Node {
         self.local.remove(&id);
         self.tell_bridges()?;
         self.take_down(&network)?;
+        // Its gateway was an address of the host.
+        self.look_around()?;
         // Those of containers that left it end with their namespaces, which may take the kernel a
         // while.
         self.sweep_links()?;

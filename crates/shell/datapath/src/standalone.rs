@@ -86,6 +86,8 @@ impl DataPath {
         {
             self.part_standalone(id, |end| end.link.is_empty()).await?;
         }
+        // Links that vanished before the plan knew of it would be taken for damage.
+        let _alive = self.inner.containers.open_one(id);
         // The mount goes first: the next daemon drops a record that has none.
         let (step, id) = ("detach the container", id.to_owned());
         let (namespaces, name) = (self.inner.containers.clone(), id.clone());

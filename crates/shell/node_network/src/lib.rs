@@ -449,7 +449,10 @@ fn networks_of(container: &LocalContainer) -> impl Iterator<Item = NetworkId> {
 }
 
 impl Network for NodeNetwork {
-    async fn update(&self, update: NetworkMapUpdate) -> Result<(), RuntimeError> {
+    async fn update(&self, mut update: NetworkMapUpdate) -> Result<(), RuntimeError> {
+        // Guests on networks that each node makes for itself: neither routes nor names follow.
+        let bare = update.endpoints.extract_if(.., |part| part.v4.is_none() && part.v6.is_none());
+        let bare: Vec<_> = bare.collect();
         self.learn_parts(&update);
         let _turn = self.turn.lock().await;
         self.index.store(update.index, Ordering::Relaxed);
@@ -477,6 +480,7 @@ impl Network for NodeNetwork {
         if update.full || !update.removed_networks.is_empty() {
             self.release_of_cluster().await;
         }
+        update.endpoints.extend(bare);
         self.guests.send_if_modified(|told| told.learn(&update));
         Ok(())
     }

@@ -35,7 +35,6 @@ fn a_workers_container_is_on_an_overlay_until_it_or_its_node_leaves() {
     let lab = joined(1, 1).unwrap();
     let (manager, worker) = (lab.host(1), lab.host(2));
     done(manager, "network create -d overlay --attachable --subnet 10.7.0.0/24 shop");
-    done(manager, "network create -d overlay --attachable side");
     done(manager, "network create -d overlay closed");
     let place = "--constraint node.hostname==h1 --network shop";
     done(manager, &format!("service create -d --name web {place} {IMAGE}"));
@@ -51,10 +50,17 @@ fn a_workers_container_is_on_an_overlay_until_it_or_its_node_leaves() {
     manager.ask(worker.port_v4(8080)).unwrap();
     refused(manager, &format!("run {fixed} {IMAGE}"), "Address already in use");
 
-    done(worker, "network connect side db");
-    refused(manager, "network rm side", "in use by container db on node h2");
-    done(worker, "network disconnect side db");
-    done(manager, "network rm side");
+    for driver in ["overlay", "bridge"] {
+        done(
+            manager,
+            &format!("network create -d {driver} --scope swarm --attachable by-{driver}"),
+        );
+        done(worker, &format!("network connect --alias here by-{driver} db"));
+        assert_ne!(call(worker, &db, "here").unwrap(), own);
+        refused(manager, &format!("network rm by-{driver}"), "in use by container db on node h2");
+        done(worker, &format!("network disconnect by-{driver} db"));
+        done(manager, &format!("network rm by-{driver}"));
+    }
 
     worker.kill().unwrap();
     assert_eq!(call(manager, &task.id, "db").unwrap(), own);

@@ -268,12 +268,17 @@ impl Journal {
     ) {
         let Some(network) = &self.network else { return };
         let (id, from) = (network.part.id, told.map_or(0, |told| told + 1));
-        if network.part.driver.is_of_nodes() {
-            // Who is on it elsewhere is nothing to this node.
-            update.networks.extend((network.at >= from).then(|| network.part.clone()));
-            return;
-        }
-        for key in self.log.range(from..).map(|(_, key)| *key) {
+        // Of a network that each node makes for itself, a node needs only its own guests.
+        let concerns = |key: &Key| match key {
+            _ if !network.part.driver.is_of_nodes() => true,
+            Key::Network => true,
+            Key::Peer(_) | Key::Service(_) => false,
+            Key::Endpoint(task) => match self.endpoints.get(task) {
+                Some(kept) => kept.part.service.is_none() && kept.part.node == node,
+                None => view.network(id).is_some_and(|network| network.spec.attachable),
+            },
+        };
+        for key in self.log.range(from..).map(|(_, key)| *key).filter(concerns) {
             match key {
                 Key::Network => {
                     update.networks.extend(self.network.as_ref().map(|kept| kept.part.clone()));
