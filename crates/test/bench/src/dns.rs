@@ -103,6 +103,7 @@ impl Ours {
         let client = Client::connect_or_start(options).await?;
         let port = client
             .serve(Container {
+                links: Vec::new(),
                 id: CONTAINER.into(),
                 netns: netns.clone(),
                 networks: vec![id(NETWORK)],
