@@ -170,4 +170,35 @@ mod tests {
         assert_eq!(serde_json::from_str::<ContainerRecord>(text).unwrap(), record);
         assert_eq!(serde_json::to_string(&record).unwrap(), text);
     }
+
+    /// As the first release with standalone containers wrote it. Never change the text.
+    const FORMAT_2: &str = concat!(
+        r#"{"format":2,"id":"c1","name":"web","image_id":"sha256:11","layers":["sha256:22"],"#,
+        r#""stop_signal":15,"cgroup":"/shoal/i0/c1","boot_id":"b0","created_at_ms":1767225600000,"#,
+        r#""volumes":["data"],"owner":{"user":{"run":3,"durable":true,"stdin_once":true,"#,
+        r#""shares_ipc":true,"shell":["bash","-c"],"images":{"sha256:11":["sha256:22"]}}}}"#
+    );
+
+    fn read(text: &str) -> Result<Option<ContainerRecord>, RuntimeError> {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(SETTINGS), "").unwrap();
+        fs::write(dir.path().join(RECORD), text).unwrap();
+        ContainerRecord::read(dir.path())
+    }
+
+    #[test]
+    fn a_recorded_container_of_format_2_is_read() {
+        let record = read(FORMAT_2).unwrap().unwrap();
+        assert_eq!((record.run(), record.is_durable()), (3, true));
+        assert_eq!(serde_json::to_string(&record).unwrap(), FORMAT_2);
+    }
+
+    #[test]
+    fn only_what_a_power_cut_leaves_counts_as_a_leftover() {
+        assert!(read(&FORMAT_2.replace(r#""format":2"#, r#""format":3"#)).is_err());
+        assert!(read(&FORMAT_2.replace(r#""user""#, r#""builder""#)).is_err());
+        for torn in ["", "\0\0\0", &FORMAT_2[..50]] {
+            assert_eq!(read(torn), Ok(None));
+        }
+    }
 }

@@ -16,16 +16,16 @@ pub(crate) const TESTS: &[crate::Test] = &[
     ("health_is_found_out", || block_on(health_is_found_out())),
 ];
 
-const BOTH: Attach =
+pub(crate) const BOTH: Attach =
     Attach { stdin: false, stdout: true, stderr: true, recent: true, lossless: true };
 
-fn command(script: &str) -> ExecConfig {
+pub(crate) fn command(script: &str) -> ExecConfig {
     let args = ["/bin/sh", "-c", script].map(str::to_owned).to_vec();
     ExecConfig { args, ..ExecConfig::default() }
 }
 
 /// Reads both output streams of a program until it ends, and returns them with its exit code.
-async fn read(reader: &mut Reader) -> (String, String, i32) {
+pub(crate) async fn read(reader: &mut Reader) -> (String, String, i32) {
     let (mut out, mut err) = (Vec::new(), Vec::new());
     loop {
         match timeout(reader.next()).await {
@@ -40,7 +40,11 @@ async fn read(reader: &mut Reader) -> (String, String, i32) {
 }
 
 /// Runs a program in a container to its end.
-async fn exec(host: &Host, container: &str, config: ExecConfig) -> (String, String, i32) {
+pub(crate) async fn exec(
+    host: &Host,
+    container: &str,
+    config: ExecConfig,
+) -> (String, String, i32) {
     let id = host.runtime.create_exec(container, config).unwrap();
     let (mut reader, _writer) = host.runtime.start_exec(&id, Some(BOTH)).await.unwrap().unwrap();
     read(&mut reader).await

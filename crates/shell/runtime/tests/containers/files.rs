@@ -17,7 +17,7 @@ pub(crate) const TESTS: &[crate::Test] = &[
 ];
 
 /// Names and contents of an archive from a container.
-async fn copied_out(host: &Host, id: &str, path: &str) -> Vec<(String, String)> {
+pub(crate) async fn copied_out(host: &Host, id: &str, path: &str) -> Vec<(String, String)> {
     let pieces: Vec<_> = host.runtime.copy_out(id, path).await.unwrap().collect().await;
     let bytes: Vec<u8> = pieces.into_iter().flat_map(|piece| piece.unwrap().to_vec()).collect();
     let mut archive = tar::Archive::new(&bytes[..]);
@@ -30,12 +30,12 @@ async fn copied_out(host: &Host, id: &str, path: &str) -> Vec<(String, String)> 
     entries.collect()
 }
 
-fn pieces(archive: Vec<u8>) -> ports::runtime::BoxStream<std::io::Result<Bytes>> {
+pub(crate) fn pieces(archive: Vec<u8>) -> ports::runtime::BoxStream<std::io::Result<Bytes>> {
     let pieces: Vec<_> = archive.chunks(1_000).map(|c| Ok(Bytes::copy_from_slice(c))).collect();
     Box::pin(futures::stream::iter(pieces))
 }
 
-fn archive(entries: &[(tar::EntryType, &str, &str)]) -> Vec<u8> {
+pub(crate) fn archive(entries: &[(tar::EntryType, &str, &str)]) -> Vec<u8> {
     let mut builder = tar::Builder::new(Vec::new());
     for (kind, name, text) in entries {
         if kind.is_symlink() || kind.is_hard_link() {
@@ -54,7 +54,7 @@ fn archive(entries: &[(tar::EntryType, &str, &str)]) -> Vec<u8> {
     builder.into_inner().unwrap()
 }
 
-const FILE: tar::EntryType = tar::EntryType::Regular;
+pub(crate) const FILE: tar::EntryType = tar::EntryType::Regular;
 const DIR: tar::EntryType = tar::EntryType::Directory;
 
 async fn files_are_copied() {

@@ -15,6 +15,8 @@ mod logs;
 mod probe;
 mod registry;
 mod security;
+mod standalone;
+mod standalone_files;
 mod support;
 
 use std::process::ExitCode;
@@ -37,6 +39,8 @@ fn main() -> ExitCode {
         security::TESTS,
         images::TESTS,
         registry::TESTS,
+        standalone::TESTS,
+        standalone_files::TESTS,
     ]
     .concat();
     run_tests(&args, &tests, || (), support::remove_template)
