@@ -41,7 +41,7 @@ pub struct Reader {
 #[derive(Debug)]
 pub struct Writer {
     stream: OwnedWriteHalf,
-    /// The program's input is for later clients, too.
+    /// The program's input is not this client's, or is for later ones too.
     stays_open: bool,
 }
 
@@ -52,7 +52,8 @@ pub(crate) async fn attach(
 ) -> Result<(Reader, Writer), RuntimeError> {
     let stream = container.connect().await?;
     let (reader, writer) = UnixStream::into_split(stream);
-    let stays_open = container.record.standalone().is_some_and(|own| !own.stdin_once);
+    let stays_open =
+        !wanted.stdin || container.record.standalone().is_some_and(|own| !own.stdin_once);
     let mut writer = Writer { stream: writer, stays_open };
     let sent = writer.send(Request::Attach(wanted)).await;
     sent.map_err(io_failed("attach to the container", &container.run_dir))?;

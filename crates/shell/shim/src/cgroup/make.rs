@@ -66,16 +66,21 @@ impl Cgroups {
         Ok(File::open(self.unified_mount().join(own.strip_prefix("/").unwrap_or(own)))?.into())
     }
 
-    /// Moves a process into the group, in every hierarchy but those that it was started in.
-    pub(crate) fn join(&self, path: &Path, pid: i32, started_in_unified: bool) -> io::Result<()> {
+    /// Moves this process, which has one thread, into the group, in every hierarchy but that which
+    /// it was started in.
+    ///
+    /// A thread that moves itself is the only move for which the kernel does not wait some ten
+    /// milliseconds for all processors (`cgroup_procs_write_start` in `kernel/cgroup/cgroup.c`).
+    pub(crate) fn join(&self, path: &Path, started_in_unified: bool) -> io::Result<()> {
         let unified = self.unified_mount();
         for dir in self.dirs(path) {
-            if started_in_unified && dir.starts_with(&unified) {
-                continue;
-            }
-            let procs = dir.join("cgroup.procs");
-            let named = |error| io::Error::other(format!("{}: {error}", procs.display()));
-            fs::write(&procs, pid.to_string()).map_err(named)?;
+            let file = match dir.starts_with(&unified) {
+                true if started_in_unified => continue,
+                true => dir.join("cgroup.procs"),
+                false => dir.join("tasks"),
+            };
+            let named = |error| io::Error::other(format!("{}: {error}", file.display()));
+            fs::write(&file, "0").map_err(named)?;
         }
         Ok(())
     }

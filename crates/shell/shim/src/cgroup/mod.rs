@@ -173,22 +173,6 @@ impl Cgroups {
         gone
     }
 
-    /// Makes moves between groups fast for the next moments. The first move after a pause waits in
-    /// the kernel for all processors to pass a quiet state, about ten milliseconds; those that
-    /// follow do not. Whoever is about to make a container can let that pass meanwhile: this moves
-    /// the calling process into the group that it is in. Blocks as long.
-    pub fn expect_moves(&self) -> io::Result<()> {
-        let text = fs::read_to_string("/proc/self/cgroup")?;
-        let mount = self.unified_mount();
-        let own = parse_unified(&text).filter(|own| !own.starts_with("/.."));
-        let procs = own.map(|own| mount.join(own.trim_start_matches('/')).join("cgroup.procs"));
-        match procs.filter(|procs| procs.exists()) {
-            Some(procs) => fs::write(procs, "0"),
-            // Hierarchies of v1 alone: the move takes as long as it takes.
-            None => Ok(()),
-        }
-    }
-
     /// Moves the calling process into `path` of the v2 hierarchy, where there is one (pure or
     /// hybrid), so that whoever stops the daemon's own group does not stop this process.
     pub fn join_unified(&self, path: &Path) -> io::Result<()> {
@@ -273,11 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn expecting_moves_moves_nothing() {
-        let cgroups = Cgroups::detect().unwrap();
-        let before = fs::read_to_string("/proc/self/cgroup").unwrap();
-        cgroups.expect_moves().unwrap();
-        assert_eq!(fs::read_to_string("/proc/self/cgroup").unwrap(), before);
+    fn the_unified_group_is_found() {
         assert_eq!(parse_unified("5:pids:/a\n0::/b/c\n"), Some("/b/c"));
         assert_eq!(parse_unified("5:pids:/a\n"), None);
     }

@@ -20,8 +20,10 @@ use crate::rootfs::Root;
 use crate::sys;
 
 /// Ends this process, by executing the program or with a word of why not.
-pub(super) fn run(job: &Job, channel: Channel) -> ! {
-    let failure = match let_go_of_all(job, &channel).and_then(|()| steps(job, &channel)) {
+pub(super) fn run(job: &Job, channel: Channel, join_groups: impl FnOnce() -> io::Result<()>) -> ! {
+    let confined = let_go_of_all(job, &channel)
+        .and_then(|()| join_groups().map_err(Failure::at("join the group")));
+    let failure = match confined.and_then(|()| steps(job, &channel)) {
         Ok(program) if job.init => reaper::run(&program, &channel),
         Ok(program) => program.execute(),
         Err(failure) => failure,
@@ -47,7 +49,6 @@ fn let_go_of_all(job: &Job, channel: &Channel) -> Result<(), Failure> {
 
 fn steps(job: &Job, channel: &Channel) -> Result<program::Program, Failure> {
     let process = &job.config.process;
-    channel.wait_for_go().map_err(Failure::at("wait for the groups"))?;
     setsid().map_err(Failure::at("make a session"))?;
     let score = process.oom_score_adj.unwrap_or_default().to_string();
     std::fs::write("/proc/self/oom_score_adj", score).map_err(Failure::at("set the OOM score"))?;

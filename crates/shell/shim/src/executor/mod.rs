@@ -6,7 +6,7 @@
 //! any failure nothing of it is left running. The calling process has one thread: the child is a
 //! copy of it that runs ordinary code, and would find a lock taken that nobody releases.
 //!
-//! In order: the child is made, in the group where the kernel can; it waits until it is in all
+//! In order: the child is made, in the group where the kernel can; it moves into all other
 //! groups; joins the namespaces that it was told; mounts, each target by a descriptor that cannot
 //! lead out of the root; makes `/dev`, hides and protects paths, sets kernel parameters, all while
 //! `/proc` is still the host's own; changes the root; gives up what it may not have; executes.
@@ -125,7 +125,7 @@ pub fn spawn(job: &Job, cgroups: &Cgroups) -> Result<StartedProgram, Failure> {
     let (pid, placed) = make_in_group(job, cgroups)?;
     if pid == 0 {
         drop(ours);
-        inside::run(job, theirs)
+        inside::run(job, theirs, || cgroups.join(group, placed))
     }
     drop(theirs);
     let ended = |failure| {
@@ -133,8 +133,6 @@ pub fn spawn(job: &Job, cgroups: &Cgroups) -> Result<StartedProgram, Failure> {
         let _ = waitpid(Pid::from_raw(pid), None);
         failure
     };
-    cgroups.join(group, pid, placed).map_err(Failure::at("join the group")).map_err(ended)?;
-    ours.let_go().map_err(Failure::at("let the program go")).map_err(ended)?;
     let mut terminal = None;
     let more = hooks::limit_before_start(&job.config);
     loop {

@@ -69,6 +69,8 @@ struct Shim {
     /// Readers that are still to attach before the output is read, and until when they may.
     awaited: u32,
     awaited_until: Instant,
+    /// Time at which it leaves the daemon's group, until it has.
+    move_at: Option<Instant>,
     _inherited_lock: OwnedFd,
 }
 
@@ -130,6 +132,7 @@ impl Shim {
             lease: None,
             awaited,
             awaited_until: Instant::now(),
+            move_at: None,
             _inherited_lock: inherited._lock,
         };
         shim.add_client(UnixStream::from(inherited.control));
@@ -212,7 +215,7 @@ impl Shim {
         let started = InitProcess::observe(running.pid);
         self.broadcast(started.report());
         self.record_start(&started);
-        self.leave_daemons_group();
+        self.move_at = Some(Instant::now() + MOVE_DELAY);
         self.awaited_until = Instant::now() + READER_LIMIT;
         let mut checks = self.launch.more.health.take().map(|plan| Checks::new(plan, &running));
         let (pid, config) = (running.pid, running.config);
@@ -223,7 +226,11 @@ impl Shim {
             if let Some(status) = self.reap(pid, checks.as_mut()) {
                 break status;
             }
+            if self.move_at.take_if(|at| *at <= Instant::now()).is_some() {
+                self.leave_daemons_group();
+            }
         };
+        self.move_at = None;
         // Descendants may hold the pipes open for ever; what they print later is not waited for.
         let deadline = Instant::now() + DRAIN_LIMIT;
         // A reader that is slow gets the rest later: it must not keep a container from ending.
@@ -263,7 +270,6 @@ impl Shim {
         self.awaited > 0 && Instant::now() < self.awaited_until
     }
 
-    /// After the start, because the kernel takes some milliseconds for it.
     fn leave_daemons_group(&self) {
         let beside = || self.launch.cgroup.parent().map(|parent| parent.join(SHIMS_GROUP));
         if let Some(group) = self.launch.more.shims_group.clone().or_else(beside)
@@ -330,8 +336,10 @@ impl Shim {
         fds.extend(output.map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
         let check = checks.as_ref().map(|checks| checks.deadline());
         let reader = self.awaits_reader().then_some(self.awaited_until);
-        let due =
-            [check, reader, self.lease.as_ref().map(Lease::deadline)].into_iter().flatten().min();
+        let due = [check, reader, self.move_at, self.lease.as_ref().map(Lease::deadline)]
+            .into_iter()
+            .flatten()
+            .min();
         let timeout = due.map_or(timeout, |due| {
             let left = due.saturating_duration_since(Instant::now());
             // Whole milliseconds, rounded up: not a turn too early.
@@ -549,6 +557,10 @@ fn now_ns() -> u64 {
 
 /// The kernel should end almost anything before the process that keeps the exit status.
 const OOM_SCORE: &str = "-999";
+
+/// From the start to the shim's move into a group of its own. The kernel takes some ten milliseconds
+/// for that and makes no group meanwhile, so it is not done for a program that ends at once.
+const MOVE_DELAY: Duration = Duration::from_millis(100);
 
 /// How long output is waited for after the container's first process has ended.
 const DRAIN_LIMIT: Duration = Duration::from_millis(100);
