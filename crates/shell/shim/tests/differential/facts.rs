@@ -167,6 +167,8 @@ fn groups() {
         "memory/memory.soft_limit_in_bytes",
         "memory/memory.memsw.limit_in_bytes",
         "pids/pids.max",
+        "blkio/blkio.throttle.read_bps_device",
+        "io.max",
         "cpu.weight",
         "cpu.max",
         "cpuset.cpus",

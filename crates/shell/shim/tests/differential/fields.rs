@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use shim::oci::{
-    Capabilities, Config, ConsoleSize, Cpu, Device, DeviceRule, Hook, Hooks, Linux, Memory, Mount,
-    Namespace, NamespaceKind, Pids, Process, Resources, Rlimit, Root, User,
+    BlockIo, Capabilities, Config, ConsoleSize, Cpu, Device, DeviceRate, DeviceRule, Hook, Hooks,
+    Linux, Memory, Mount, Namespace, NamespaceKind, Pids, Process, Resources, Rlimit, Root, User,
 };
 
 use crate::{bundle, facts};
@@ -90,6 +90,7 @@ fn all_fields_are_known(config: Config) {
         domainname: _,
         linux,
         hooks,
+        annotations: _,
     } = config;
     let Hooks {
         prestart: _,
@@ -125,7 +126,7 @@ fn all_fields_are_known(config: Config) {
         masked_paths: _,
         readonly_paths: _,
     } = linux;
-    let Resources { devices: _, memory: _, cpu: _, pids: _ } = resources;
+    let Resources { devices: _, memory: _, cpu: _, pids: _, block_io: _ } = resources;
 }
 
 fn user(config: &mut Config, uid: u32, gid: u32, groups: &[u32]) {
@@ -400,7 +401,6 @@ pub(crate) const FIELDS: &[Field] = &[
         values: &[
             |c| {
                 let memory = Memory {
-                    disable_oom_killer: None,
                     limit: Some(64 << 20),
                     reservation: Some(32 << 20),
                     ..Memory::default()
@@ -408,6 +408,13 @@ pub(crate) const FIELDS: &[Field] = &[
                 c.linux.resources.memory = Some(memory);
             },
             |c| c.linux.resources.pids = Some(Pids { limit: 77 }),
+            |c| {
+                // The first loop device, where there is one.
+                let device = DeviceRate { major: 7, minor: 0, rate: 1 << 20 };
+                let exists = std::path::Path::new("/sys/dev/block/7:0").exists();
+                let read_bps = exists.then_some(device).into_iter().collect();
+                c.linux.resources.block_io = Some(BlockIo { read_bps, ..BlockIo::default() });
+            },
             |c| {
                 let cpu = Cpu {
                     shares: Some(512),
@@ -420,6 +427,7 @@ pub(crate) const FIELDS: &[Field] = &[
             },
         ],
     },
+    Field { name: "annotations", values: &[|c| c.annotations = [("a".into(), "b".into())].into()] },
     Field {
         name: "rootfsPropagation",
         values: &[
