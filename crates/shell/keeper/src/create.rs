@@ -167,9 +167,6 @@ impl Keeper {
             let mut volume = Volume::default();
             volume.options = options.driver.unwrap_or_default().options;
             volume.labels = options.labels;
-            if point.mount.source.is_empty() {
-                volume.labels.insert(ANONYMOUS_LABEL.to_owned(), String::new());
-            }
             let made = runtime.create_volume(&point.mount.source, volume).await;
             point.mount.source = made.map_err(fault::of_runtime)?.name;
         }
@@ -212,5 +209,4 @@ fn check_bind_source(mount: &types::Mount) -> Result<(), Fault> {
     Err(mounts::wrong(mount, &format!("bind source path does not exist: {}", mount.source)))
 }
 
-const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
 const NAME_TRIES: usize = 10;

@@ -182,9 +182,14 @@ fn check_writable(root: &Root, target: &Root) -> Result<(), RuntimeError> {
 fn user(container: &Container, root: &Root) -> io::Result<Option<(u32, u32)>> {
     let launch = files::read_record::<Launch>(&container.dir.join(files::LAUNCH))?;
     let Some(launch) = launch.filter(|launch| !launch.user.is_empty()) else { return Ok(None) };
+    find_user(root, &launch.user).map(Some)
+}
+
+/// The numbers of a user and its group, by the container's files.
+pub(crate) fn find_user(root: &Root, user: &str) -> io::Result<(u32, u32)> {
     let text = |path| root.read_text(Path::new(path)).map(Option::unwrap_or_default);
-    let user = resolve_user(&launch.user, &[], &text("etc/passwd")?, &text("etc/group")?);
-    user.map(|user| Some((user.uid, user.gid))).map_err(io::Error::other)
+    let user = resolve_user(user, &[], &text("etc/passwd")?, &text("etc/group")?);
+    user.map(|user| (user.uid, user.gid)).map_err(io::Error::other)
 }
 
 /// Hands an archive over to a thread, until either is gone.

@@ -16,8 +16,10 @@ use shim::launch::{Launch, More};
 use shim::oci::{Config, ConsoleSize};
 use shim::process::ProcessIdentity;
 use shim::proto::{Attach, Request};
+use shim::view::{Access, Scope};
 
 use crate::container::{Container, Phase};
+use crate::copy::find_user;
 use crate::create::random_name;
 use crate::fail::{blocking, invalid, io_failed, refused};
 use crate::record::{ContainerRecord, Owner};
@@ -36,6 +38,9 @@ pub struct ExecConfig {
     pub user: String,
     pub tty: bool,
     pub stdin: bool,
+    /// Outputs that its client does not want.
+    pub without_stdout: bool,
+    pub without_stderr: bool,
     pub privileged: bool,
     /// Rows and columns of the terminal.
     pub window: Option<(u16, u16)>,
@@ -118,6 +123,19 @@ impl ContainerRuntime {
         }
         execs.insert(id.clone(), Exec { container, config, program: None });
         Ok(id)
+    }
+
+    /// Refuses a user or group that the container does not know.
+    pub async fn check_user(&self, container: &str, user: &str) -> Result<(), RuntimeError> {
+        let view = self.view(&self.container(container)?, Scope::Mounts(Access::Read)).await?;
+        let user = user.to_owned();
+        blocking("find the user", move || {
+            let mounted = view;
+            find_user(&mounted.root, &user)
+                .map(drop)
+                .map_err(|error| invalid("user", error.to_string()))
+        })
+        .await
     }
 
     pub fn exec(&self, id: &str) -> Result<ExecFacts, RuntimeError> {

@@ -24,6 +24,9 @@ use crate::sweep::sweep_later;
 use crate::volume::Volume;
 use crate::{ContainerRuntime, Inner, operate};
 
+/// Docker's mark of a volume that was made without a name.
+const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
+
 /// Details of a container that only people need; absent in records of the first release.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -202,8 +205,13 @@ impl ContainerRuntime {
     }
 
     /// The volume of that name, made when there is none; without a name, one with a random name.
-    pub async fn create_volume(&self, name: &str, volume: Volume) -> Result<Volume, RuntimeError> {
+    pub async fn create_volume(
+        &self,
+        name: &str,
+        mut volume: Volume,
+    ) -> Result<Volume, RuntimeError> {
         let anonymous = name.is_empty();
+        volume.labels.extend(anonymous.then(|| (ANONYMOUS_LABEL.to_owned(), String::new())));
         let name = if anonymous { random_name() } else { name.to_owned() };
         let inner = Arc::clone(&self.inner);
         blocking("create a volume", move || {

@@ -322,7 +322,7 @@ pub(crate) async fn remove_image(
         let in_use = |image_id: &str| {
             let containers = this.all_containers();
             let user = containers.iter().find(|container| container.record.image_id == image_id);
-            user.map(|container| container.record.id.clone())
+            user.map(|container| container.name())
         };
         this.store.remove(&reference, force, in_use)
     })

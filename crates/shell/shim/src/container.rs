@@ -58,6 +58,15 @@ impl StartFailure {
         Self { kind, code: NOT_STARTED, message: format!("{step}: {error}") }
     }
 
+    /// Docker has only the codes 126 and 127 for a program that joins, whatever step has failed.
+    fn of_joining(self) -> Self {
+        if self.kind != FailureKind::Other {
+            return self;
+        }
+        let code = if self.message.ends_with("no such file or directory") { 127 } else { 126 };
+        Self { kind: FailureKind::NotExecutable, code, ..self }
+    }
+
     fn new(kind: FailureKind, message: String) -> Self {
         Self { kind, code: NOT_STARTED, message }
     }
@@ -84,7 +93,7 @@ pub(crate) fn start(
     let step = |name| move |error: io::Error| StartFailure::step(name, &error);
     if let Some(container) = &launch.more.join {
         let (config, process) = complete_joining(dir, launch, container)?;
-        return execute(launch, config, Some(process), cgroups);
+        return execute(launch, config, Some(process), cgroups).map_err(StartFailure::of_joining);
     }
     let rootfs = space::open(dir, Access::Write)
         .and_then(|own| mount_overlay(launch, &own, dir))

@@ -20,6 +20,7 @@ use nix::sys::stat::{FileStat, Mode, SFlag, UtimensatFlags, fstatat, mkdirat, mk
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, fchownat, symlinkat};
 
+use crate::executor::os_text;
 use crate::launch::{ImageUse, SharedSource, VolumeUse};
 use crate::process::ProcessIdentity;
 use crate::rootfs::Root;
@@ -106,7 +107,7 @@ pub(crate) fn place_shared(taken: Vec<(OwnedFd, &Path)>) -> io::Result<()> {
 /// Mounts a folder or file below a root at a path of ours, whatever links lie on the way.
 fn bind_below(root: &Root, subpath: &Path, at: &Path) -> io::Result<()> {
     let source = root.open_at(subpath, OFlag::O_PATH).map_err(|error| {
-        io::Error::new(error.kind(), format!("subpath {}: {error}", subpath.display()))
+        io::Error::new(error.kind(), format!("subpath {}: {}", subpath.display(), os_text(&error)))
     })?;
     let path = crate::executor::path_of(&source);
     if fs::metadata(&path)?.is_dir() {
@@ -184,6 +185,7 @@ fn copy(from: &OwnedFd, into: &OwnedFd) -> io::Result<OwnedFd> {
 /// Moves what was copied to its place, but for what has come there meanwhile, and gives the volume
 /// the owner and the mode of the image's folder.
 fn place(copied: &OwnedFd, into: &OwnedFd, volume: &Path) -> io::Result<()> {
+    let like = fstatat(copied, "", AtFlags::AT_EMPTY_PATH)?;
     for name in names(copied)? {
         let name = name.as_c_str();
         let moved = match renameat2(copied, name, into, name, RenameFlags::RENAME_NOREPLACE) {
@@ -199,8 +201,10 @@ fn place(copied: &OwnedFd, into: &OwnedFd, volume: &Path) -> io::Result<()> {
             Err(error) => return Err(error.into()),
         }
     }
-    take_over(into, ".", &fstatat(copied, "", AtFlags::AT_EMPTY_PATH)?)?;
-    fs::remove_dir_all(volume.join(COPIED))
+    take_over(into, ".", &like)?;
+    fs::remove_dir_all(volume.join(COPIED))?;
+    // Again for its time, which the removal has changed.
+    take_over(into, ".", &like)
 }
 
 /// Returns the names of the entries in a directory.

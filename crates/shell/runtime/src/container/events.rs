@@ -40,7 +40,7 @@ impl Container {
             std::mem::replace(&mut *phase, next.clone())
         };
         match (&self.joins, &next) {
-            (Some(container), Phase::Exited(exit) | Phase::Failed { exit, .. }) => {
+            (Some(container), Phase::Exited(exit)) => {
                 let exec = self.record.id.clone();
                 container.tell(ContainerEvent::ExecExited { exec, code: exit.code });
             }

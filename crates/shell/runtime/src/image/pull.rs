@@ -37,7 +37,6 @@ pub(crate) async fn pull(
     held: &SweepGuard,
 ) -> Result<StoredImage, RuntimeError> {
     let name = parse_name(reference)?;
-    tell(progress, "manifest", "Pulling", 0, 0);
     for session in ways.mirrors(&name, reference) {
         match pull_from(store, &name, Arc::new(session), progress, held).await {
             Ok(image) => return Ok(image),
@@ -75,6 +74,8 @@ async fn pull_from(
     held: &SweepGuard,
 ) -> Result<StoredImage, RuntimeError> {
     let (manifest, digest) = session.manifest().await?;
+    // The first item: the registry has the image.
+    tell(progress, "manifest", "Pulling", 0, 0);
     let config_bytes = session.document(&manifest.config).await?;
     let config = ImageConfig::parse(&config_bytes)?;
     if config.rootfs.diff_ids.len() != manifest.layers.len() {

@@ -168,8 +168,11 @@ impl Checks {
         let output = String::from_utf8_lossy(&check.text).into_owned();
         match check.timed_out {
             true => {
-                let seconds = self.plan.timeout_ms as f64 / 1_000.0;
-                let text = format!("Health check exceeded timeout ({seconds}s): {output}");
+                let (limit, colon) = (
+                    Duration::from_millis(self.plan.timeout_ms),
+                    if output.is_empty() { "" } else { ": " },
+                );
+                let text = format!("Health check exceeded timeout ({limit:?}){colon}{output}");
                 self.judge(check.began, -1, text)
             }
             false => self.judge(check.began, code, output),

@@ -17,6 +17,7 @@ use serde_json::json;
 use types::{ErrorCode, Fault};
 
 use super::containers::{find, find_running, is_named, refuse_paused};
+use super::inside::bare_fault;
 use super::{about, fault};
 use crate::attached::{self, Keys, OnDisconnect};
 
@@ -47,6 +48,8 @@ struct ExecRequest {
     user: String,
     tty: bool,
     attach_stdin: bool,
+    attach_stdout: Option<bool>,
+    attach_stderr: Option<bool>,
     privileged: bool,
     console_size: Option<(u16, u16)>,
     detach_keys: String,
@@ -61,6 +64,9 @@ pub(crate) async fn create(keeper: Keeper, mut request: ApiRequest) -> Answer {
     Keys::parse(&wanted.detach_keys)?;
     let program = wanted.cmd.first().map(String::as_str).unwrap_or_default();
     about(&request, &format!("{}: {program}", facts.name));
+    if !wanted.user.is_empty() {
+        node.runtime.check_user(&facts.id, &wanted.user).await.map_err(bare_fault)?;
+    }
     let config = ExecConfig {
         args: wanted.cmd,
         env: wanted.env,
@@ -68,6 +74,8 @@ pub(crate) async fn create(keeper: Keeper, mut request: ApiRequest) -> Answer {
         user: wanted.user,
         tty: wanted.tty,
         stdin: wanted.attach_stdin,
+        without_stdout: wanted.attach_stdout == Some(false),
+        without_stderr: wanted.attach_stderr == Some(false),
         privileged: wanted.privileged,
         window: wanted.console_size,
         detach_keys: wanted.detach_keys,
@@ -105,8 +113,8 @@ pub(crate) async fn start(keeper: Keeper, mut request: ApiRequest) -> Answer {
     keeper.events().container(&container, &action, &[("execID", &facts.id)]);
     let wanted = Attach {
         stdin: facts.config.stdin,
-        stdout: true,
-        stderr: true,
+        stdout: !facts.config.without_stdout,
+        stderr: !facts.config.without_stderr,
         recent: true,
         lossless: true,
     };
@@ -115,7 +123,12 @@ pub(crate) async fn start(keeper: Keeper, mut request: ApiRequest) -> Answer {
         runtime.window_of_exec(&facts.id, rows, columns);
     }
     if start.detach {
-        runtime.start_exec(&facts.id, None).await.map_err(|error| fault(&error))?;
+        runtime.start_exec(&facts.id, None).await.map_err(|error| match error {
+            RuntimeError::NotExecutable { .. } => {
+                Fault::new(ErrorCode::Invalid, format!("{NOT_STARTED}: {error}"))
+            }
+            error => fault(&error),
+        })?;
         return Ok(engine::empty());
     }
     let tty = facts.config.tty;
@@ -124,7 +137,11 @@ pub(crate) async fn start(keeper: Keeper, mut request: ApiRequest) -> Answer {
     // A client that does not say `Tty` again reads frames, also of a terminal.
     let tty = tty && start.tty;
     let started = runtime.start_exec(&id, Some(wanted)).await;
-    let abandoned = OnDisconnect::HangsUp { typed_into: facts.config.stdin };
+    let abandoned = match container.standalone {
+        // As with dockerd: docker's command keeps the detach keys to itself, and just leaves.
+        true => OnDisconnect::GoesOn,
+        false => OnDisconnect::HangsUp { typed_into: facts.config.stdin },
+    };
     answer(&mut request, started, tty, (keys, abandoned))
 }
 
@@ -140,10 +157,7 @@ fn answer(
         Ok(Some(streams)) => streams,
         Ok(None) => return Ok(engine::empty()),
         Err(error @ RuntimeError::NotExecutable { .. }) => {
-            let text = format!(
-                "OCI runtime exec failed: exec failed: unable to start container process: {error}: \
-                 unknown\r\n"
-            );
+            let text = format!("{NOT_STARTED}: {error}\r\n");
             let bytes = match tty {
                 true => bytes::Bytes::from(text),
                 false => engine::frame(engine::Stream::Stdout, &[text.as_bytes()]),
@@ -198,8 +212,8 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
             "user": config.user,
         },
         "OpenStdin": config.stdin,
-        "OpenStderr": true,
-        "OpenStdout": true,
+        "OpenStderr": !config.without_stderr,
+        "OpenStdout": !config.without_stdout,
         "CanRemove": false,
         "ContainerID": container,
         "DetachKeys": "",
@@ -230,3 +244,6 @@ pub(crate) async fn resize_container(keeper: Keeper, request: ApiRequest) -> Ans
     keeper.events().container(&facts, "resize", &[("height", &height), ("width", &width)]);
     Ok(engine::empty())
 }
+
+/// Docker's words before the reason.
+const NOT_STARTED: &str = "OCI runtime exec failed: exec failed: unable to start container process";

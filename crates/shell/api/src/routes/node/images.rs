@@ -22,8 +22,15 @@ use membership::Node;
 
 const FILTERS: &[&str] = &["before", "dangling", "label", "reference", "since", "until"];
 
-/// Emits an event of an image.
-pub(super) fn emit(keeper: &Keeper, action: &str, id: &str, name: &str) {
+/// Emits an event of an image that is there, with its labels.
+pub(super) fn emit_of(keeper: &Keeper, action: &str, image: &ImageRecord, name: &str) {
+    let labels = summary(image, 0).labels;
+    let labels = labels.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+    let attributes: Vec<_> = labels.chain([("name", familiar(name))]).collect();
+    keeper.events().emit("image", action, &image.id, &attributes);
+}
+
+fn emit(keeper: &Keeper, action: &str, id: &str, name: &str) {
     keeper.events().emit("image", action, id, &[("name", familiar(name))]);
 }
 
@@ -170,6 +177,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
         repo_digests: names(&record.digests),
         created: text(&config["created"]),
         author: text(&config["author"]),
+        comment: text(&config["comment"]),
         variant: text(&config["variant"]),
         config: config["config"].take(),
         architecture: record.architecture.clone(),
@@ -264,13 +272,17 @@ pub(crate) async fn pull(keeper: Keeper, request: ApiRequest) -> Answer {
     let name = read_name(&reference)?;
     let shown = familiar(&name.to_string()).to_owned();
     let before = node.runtime.find_image(&reference).await.ok().flatten().map(|image| image.id);
-    let items = node.runtime.pull_image(&reference, login(&request));
+    let mut items = node.runtime.pull_image(&reference, login(&request));
+    // Clients learn by the status that the registry has no such image, or refuses it.
+    let found = items.next().await.transpose().map_err(refused_pull)?;
+    let items = futures::stream::iter(found.map(Ok)).chain(items);
     let first = Progress {
         id: name.tag.clone().or(name.digest.clone()).unwrap_or_default(),
         ..Progress::status(format!("Pulling from {}", name.path))
     };
     let lines = items.flat_map(move |item| {
         futures::stream::iter(match item {
+            Ok(PullItem::Progress(step)) if step.id == "manifest" => Vec::new(),
             Ok(PullItem::Progress(step)) => {
                 vec![Progress::of(step.id, step.status, step.current, step.total)]
             }
@@ -282,6 +294,13 @@ pub(crate) async fn pull(keeper: Keeper, request: ApiRequest) -> Answer {
         })
     });
     Ok(engine::lines(futures::stream::iter([first]).chain(lines)))
+}
+
+fn refused_pull(error: RuntimeError) -> Fault {
+    match error {
+        RuntimeError::Failed { .. } => Fault::new(ErrorCode::Internal, error.to_string()),
+        error => fault(&error),
+    }
 }
 
 /// Docker's last lines.
@@ -319,7 +338,7 @@ pub(crate) async fn load(keeper: Keeper, request: ApiRequest) -> Answer {
                 vec![Progress::of(step.id, step.status, step.current, step.total)]
             }
             Ok(PullItem::Done(record)) => {
-                emit(&keeper, "load", &record.id, &record.id);
+                emit_of(&keeper, "load", &record, &record.id);
                 loaded(&record)
             }
             Err(error) => vec![Progress::failed(fault(&error).to_string())],
@@ -358,7 +377,7 @@ pub(crate) async fn save(keeper: Keeper, request: ApiRequest) -> Answer {
     })?;
     for name in &names {
         if let Ok(image) = find(node, name).await {
-            emit(&keeper, "save", &image.id, &image.id);
+            emit_of(&keeper, "save", &image, &image.id);
         }
     }
     Ok(engine::stream("application/x-tar", archive))
@@ -371,7 +390,7 @@ pub(crate) async fn tag(keeper: Keeper, request: ApiRequest) -> Answer {
     let name = if tag.is_empty() { repository.to_owned() } else { format!("{repository}:{tag}") };
     let whole_name = read_name(&name)?.to_string();
     node.runtime.tag_image(&request.parameter, &name).await.map_err(|error| fault(&error))?;
-    emit(&keeper, "tag", &image.id, &whole_name);
+    emit_of(&keeper, "tag", &image, &whole_name);
     let mut response = engine::empty();
     *response.status_mut() = http::StatusCode::CREATED;
     Ok(response)

@@ -18,9 +18,10 @@ use http::{HeaderValue, Method};
 use http_body_util::BodyExt;
 use keeper::Keeper;
 use membership::Node;
+use ports::runtime::RuntimeError;
 use runtime::{PathFacts, Usage};
 use serde_json::json;
-use types::Fault;
+use types::{ErrorCode, Fault};
 
 use super::containers::{find, find_running, long_id};
 use super::fault;
@@ -146,7 +147,8 @@ pub(crate) async fn copy_out(keeper: Keeper, request: ApiRequest) -> Answer {
     let node = keeper.node();
     let facts = find(node, &request.parameter)?;
     let path = request.query.get("path").to_owned();
-    let found = node.runtime.path_facts(&facts.id, &path).await.map_err(|error| fault(&error))?;
+    let found =
+        node.runtime.path_facts(&facts.id, &path).await.map_err(of_path(&facts.name, &path))?;
     let mut response = match *request.method() == Method::HEAD {
         true => engine::empty(),
         false => {
@@ -160,6 +162,26 @@ pub(crate) async fn copy_out(keeper: Keeper, request: ApiRequest) -> Answer {
         HeaderValue::try_from(said).map_err(|error| Fault::invalid("path", error.to_string()))?;
     response.headers_mut().insert("x-docker-container-path-stat", said);
     Ok(response)
+}
+
+/// Docker's words, which clients look for.
+fn of_path(name: &str, path: &str) -> impl FnOnce(RuntimeError) -> Fault {
+    move |error| match error {
+        RuntimeError::NoContainer { .. } => {
+            let message = format!("Could not find the file {path} in container {name}");
+            Fault::new(ErrorCode::NotFound, message)
+        }
+        error => bare_fault(error),
+    }
+}
+
+/// A fault without the field or step before its text, and with docker's status.
+pub(super) fn bare_fault(error: RuntimeError) -> Fault {
+    match error {
+        RuntimeError::Invalid { problem, .. } => Fault::new(ErrorCode::Invalid, problem),
+        RuntimeError::Failed { problem, .. } => Fault::new(ErrorCode::Internal, problem),
+        error => fault(&error),
+    }
 }
 
 fn path_stat(found: &PathFacts) -> serde_json::Value {
@@ -195,7 +217,7 @@ pub(crate) async fn copy_in(keeper: Keeper, request: ApiRequest) -> Answer {
     let body = request.into_body().into_data_stream();
     let archive = body.map_err(std::io::Error::other);
     let copied = node.runtime.copy_in(&facts.id, &path, own, Box::pin(archive)).await;
-    copied.map_err(|error| fault(&error))?;
+    copied.map_err(of_path(&facts.name, &path))?;
     keeper.events().container(&facts, "extract-to-dir", &[]);
     Ok(engine::empty())
 }

@@ -13,6 +13,7 @@ use runtime::{ContainerFacts, NewImage};
 use serde_json::{Value, json};
 use types::Fault;
 
+use super::inside::bare_fault;
 use super::{about, fault, finish, images};
 
 pub(crate) async fn changes(keeper: Keeper, request: ApiRequest) -> Answer {
@@ -45,10 +46,11 @@ pub(crate) async fn commit(keeper: Keeper, mut request: ApiRequest) -> Answer {
             Some(container) => keeper.pause(&container).await.ok().map(|()| container),
             None => None,
         };
-        let made = keeper.node().runtime.commit(&facts.id, image).await.map(|record| record.id);
-        if let Ok(id) = &made {
-            images::emit(&keeper, "create", id, id);
-            reference.iter().for_each(|name| images::emit(&keeper, "tag", id, name));
+        let made = keeper.node().runtime.commit(&facts.id, image).await;
+        if let Ok(image) = &made {
+            let id = &image.id;
+            images::emit_of(&keeper, "create", image, id);
+            reference.iter().for_each(|name| images::emit_of(&keeper, "tag", image, name));
             let name = reference.as_deref().map_or("", familiar);
             let more = [("comment", comment.as_str()), ("imageID", id), ("imageRef", name)];
             keeper.events().container(&facts, "commit", &more);
@@ -57,7 +59,7 @@ pub(crate) async fn commit(keeper: Keeper, mut request: ApiRequest) -> Answer {
             // Somebody may have stopped it meanwhile.
             let _ = keeper.unpause(&container).await;
         }
-        made.map_err(|error| fault(&error))
+        made.map(|image| image.id).map_err(bare_fault)
     });
     Ok(engine::created(&json!({ "Id": committed.await? })))
 }
@@ -80,9 +82,10 @@ pub(super) async fn import(keeper: Keeper, request: ApiRequest) -> Answer {
         "-" => request.into_body().into_data_stream().map_err(std::io::Error::other).boxed(),
         url => runtime.download(url).await.map_err(|error| fault(&error))?,
     };
-    let id = runtime.import_image(archive, image).await.map_err(|error| fault(&error))?.id;
-    images::emit(&keeper, "import", &id, &id);
-    Ok(engine::lines(futures::stream::iter([Progress::status(id)])))
+    let image = runtime.import_image(archive, image).await.map_err(bare_fault)?;
+    image.references.iter().for_each(|name| images::emit_of(&keeper, "tag", &image, name));
+    images::emit_of(&keeper, "import", &image, &image.id);
+    Ok(engine::lines(futures::stream::iter([Progress::status(image.id)])))
 }
 
 /// `comment` is the name of the parameter that holds it.

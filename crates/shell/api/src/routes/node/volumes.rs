@@ -24,6 +24,7 @@ pub(crate) fn shown(node: &Node, volume: &Volume) -> Value {
     json!({
         "CreatedAt": Timestamp(volume.created_at_ms).to_string(),
         "Driver": "local",
+        // Never docker's `null`, which the `shoal` of earlier releases does not read.
         "Labels": volume.labels,
         "Mountpoint": node.runtime.volume_path(&volume.name),
         "Name": volume.name,
@@ -94,7 +95,8 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
         return if force { Ok(engine::no_content()) } else { Err(missing) };
     }
     if let Some(container) = node.runtime.user_of_volume(name) {
-        let message = format!("remove {name}: volume is in use - [{container}]");
+        let message =
+            format!("remove {name}: volume is in use - [{}]", types::container_id_of(&container));
         return Err(Fault::new(ErrorCode::Conflict, message));
     }
     node.runtime.remove_volume(name).await.map_err(|error| fault(&error))?;
