@@ -24,7 +24,7 @@ use types::{LogAddress, LogDriver};
 
 use crate::container::Container;
 use crate::image::trust::Trust;
-use crate::operate;
+use crate::{ContainerRuntime, operate};
 use end::{End, Witness};
 use line::Form;
 
@@ -42,6 +42,17 @@ struct Sent {
 }
 
 const SENT: &str = "sent.json";
+
+impl ContainerRuntime {
+    /// The log option `tag` with the container's names filled in.
+    #[must_use]
+    pub fn log_tag(&self, id: &str, template: &str) -> Option<String> {
+        let options = [("tag".to_owned(), template.to_owned())].into();
+        let (driver, nowhere) =
+            (LogDriver { options, ..LogDriver::default() }, LogAddress::Tcp(String::new()));
+        Some(Form::new(&driver, &self.inner.container(id)?.record, &[], &nowhere).tag)
+    }
+}
 
 /// Sends what a container writes, and has written, until it ends; nothing when its driver is one
 /// that keeps it here.

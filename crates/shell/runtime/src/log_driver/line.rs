@@ -25,7 +25,7 @@ pub(super) struct Form {
     /// receivers on plain TCP read up to the end of the line.
     counts_bytes: bool,
     host: String,
-    tag: String,
+    pub(super) tag: String,
     id: String,
     name: String,
     image: String,

@@ -42,6 +42,10 @@ pub struct Limits {
 impl Limits {
     /// Without rules for devices.
     pub(crate) fn resources(&self, host: &HostFeatures) -> Result<Resources, RuntimeError> {
+        if self.cpu_shares == 1 {
+            // The kernel would take it for 2.
+            return Err(refused("limit the container", "the minimum allowed cpu-shares is 2"));
+        }
         let set = |number: i64| (number != 0).then_some(number);
         let positive = |number: i64| u64::try_from(number).ok().filter(|number| *number > 0);
         let mut cpu = Cpu {

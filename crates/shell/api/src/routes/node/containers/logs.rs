@@ -82,7 +82,11 @@ async fn details(node: &Node, facts: &ContainerFacts, settings: Option<&Settings
             let mut spec = TaskSpec { log_driver, ..TaskSpec::default() };
             (spec.container.env, spec.container.labels) =
                 (config.env.to_vec(), config.labels.clone());
-            return Some(log_attributes(&spec));
+            let tag = host.log_config.config.get("tag");
+            let tag = tag.and_then(|template| node.runtime.log_tag(&facts.id, template));
+            let mut chosen = log_attributes(&spec);
+            chosen.extend(tag.map(|tag| ("tag".to_owned(), tag)));
+            return Some(chosen);
         }
         let view = cluster_of(node).await.ok()?.snapshot();
         let task = view.task(facts.id.parse().ok()?)?;
