@@ -395,7 +395,7 @@ async fn secrets_are_files_in_memory() {
     let script = "cat /run/secrets/password; stat -c '%a %u:%g' /run/secrets/password; \
                   stat -f -c %T /run/secrets/password; cat /etc/app.conf; \
                   test -f /etc/empty && ! test -s /etc/empty && echo nothing; \
-                  touch /run/secrets/password || echo protected; \
+                  touch /run/secrets/password 2>/dev/null || echo protected; \
                   until grep -q new /run/secrets/password; do sleep 0.05; done; echo renewed";
     let config = with(shell("a", script), |c| {
         c.spec.secrets = vec![file("password")];
