@@ -329,7 +329,8 @@ fn a_port_that_a_node_chose_for_a_container_stays_the_containers() {
         let path = lab.hosts[0].path.clone();
         let any =
             HostPort { protocol: PortProtocol::Tcp, target: 80, published: 0, host: String::new() };
-        let one = ContainerNetwork { host_ports: vec![any], ..plain("one") };
+        let names = vec!["one".into()];
+        let one = ContainerNetwork { host_ports: vec![any], names, ..plain("one") };
         let one = path.attach(&one).await.unwrap();
         let _one = Server::start(&one.netns, "one", 80);
         let port = one.host_ports[0].published;
@@ -342,7 +343,8 @@ fn a_port_that_a_node_chose_for_a_container_stays_the_containers() {
         assert_eq!(ask(&lab.client, (host_v4(11), port)).unwrap(), "one 192.0.2.100");
         let said = path.inner.node().conditions().unwrap();
         assert_eq!(said[0].code, types::ConditionCode::PortTaken);
-        assert!(said[0].message.contains(&format!("{port}/tcp is a container's")), "{said:?}");
+        let held = format!("port {port}/tcp is held by container one");
+        assert_eq!(said[0].message, format!("{held}: not published for service service1"));
         let binding = PortBinding { protocol: PortProtocol::Tcp, port, address: None };
         assert_eq!(said[0].ports, [binding]);
         path.detach("one").await.unwrap();
