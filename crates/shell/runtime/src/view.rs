@@ -2,7 +2,7 @@
 //!
 //! Owns: choosing the way to them, and what is told of the whole tree: changes, size, archive.
 //! Does not know: how they are mounted.
-//! Invariant: a process's root is used only if that process was the container's after it was opened.
+//! Invariant: a process's root is used only if it still was the container's once it was open.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};

@@ -558,7 +558,7 @@ fn now_ns() -> u64 {
 /// The kernel should end almost anything before the process that keeps the exit status.
 const OOM_SCORE: &str = "-999";
 
-/// From the start to the shim's move into a group of its own. The kernel takes some ten milliseconds
+/// From the start to the shim's move into its own group. The kernel takes some ten milliseconds
 /// for that and makes no group meanwhile, so it is not done for a program that ends at once.
 const MOVE_DELAY: Duration = Duration::from_millis(100);
 
