@@ -1,0 +1,138 @@
+//! Checks of a whole project, after all merges.
+//!
+//! Owns: required fields, references between its parts, and fields that contradict each other.
+//! Does not know: limits of containers or services.
+
+use std::collections::BTreeMap;
+
+use crate::error::suggestion;
+use crate::fields::{self, PROJECT, RESOURCES};
+use crate::project::references;
+use crate::{Error, Node, Project};
+
+/// Checks names and required fields.
+pub(crate) fn check_shape(root: &Node) -> Result<(), Error> {
+    for kind in ["services", "volumes", "secrets", "configs"] {
+        for (name, one) in root[kind].entries() {
+            let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+            if name.is_empty() || !name.chars().all(is_allowed) {
+                return Err(
+                    one.error(format!("{kind}.{name}: a name has letters, digits, ., _ and -"))
+                );
+            }
+            if kind != "volumes" && !one.is_given() {
+                return Err(one.error(format!("{kind}.{name} must be a mapping")));
+            }
+        }
+    }
+    let mut missing = None;
+    fields::visit(root, &PROJECT, "", &mut |path, field, parent| {
+        if field.is_required && !parent[field.name].is_given() {
+            missing.get_or_insert_with(|| parent.error(format!("{path} is missing")));
+        }
+    });
+    missing.map_or(Ok(()), Err)
+}
+
+pub(crate) fn check_project(project: &Project) -> Result<(), Error> {
+    let mut container_names = BTreeMap::new();
+    for (name, service) in project.services() {
+        let checked = check_service(service).and_then(|()| check_references(project, service));
+        checked.map_err(|error| error.place.error(format!("service {name}: {}", error.message)))?;
+        let container = &service["container_name"];
+        if container.is_set()
+            && let Some(other) = container_names.insert(container.text(), name)
+        {
+            return Err(
+                container.error(format!("services {other} and {name} have one container_name"))
+            );
+        }
+    }
+    for kind in RESOURCES {
+        project.root[kind].entries().try_for_each(|(name, one)| check_resource(kind, name, one))?;
+    }
+    project.start_order().map(drop)
+}
+
+fn check_service(service: &Node) -> Result<(), Error> {
+    if !["image", "build", "provider"].iter().any(|key| service[key].is_set()) {
+        return Err(service.error("it has neither `image` nor `build`"));
+    }
+    let pairs = [
+        (service, "network_mode", "networks"),
+        (&service["build"], "dockerfile", "dockerfile_inline"),
+    ];
+    for (parent, one, other) in pairs {
+        if parent[one].is_set() && parent[other].is_set() {
+            return Err(parent[one].error(format!("write either `{one}` or `{other}`")));
+        }
+    }
+    for (key, path) in [
+        ("scale", "deploy.replicas"),
+        ("cpus", "deploy.resources.limits.cpus"),
+        ("mem_limit", "deploy.resources.limits.memory"),
+        ("pids_limit", "deploy.resources.limits.pids"),
+        ("mem_reservation", "deploy.resources.reservations.memory"),
+    ] {
+        let other = path.split('.').fold(service, |node, key| &node[key]);
+        if service[key].is_given() && other.is_given() && service[key].float() != other.float() {
+            return Err(other.error(format!("`{key}` and `{path}` differ: write one of them")));
+        }
+    }
+    for count in [&service["scale"], &service["deploy"]["replicas"]] {
+        if count.int() < 0 {
+            return Err(count.error("the number of replicas cannot be negative"));
+        }
+        if count.int() > 1 && service["container_name"].is_set() {
+            return Err(count.error("several replicas cannot share one `container_name`"));
+        }
+    }
+    let test = &service["healthcheck"]["test"];
+    if !matches!(test.texts().next(), None | Some("CMD" | "CMD-SHELL" | "NONE")) {
+        return Err(test.error("healthcheck.test must begin with CMD, CMD-SHELL or NONE"));
+    }
+    let mut ports = service["ports"].items().iter().map(|port| &port["target"]);
+    if let Some(port) = ports.find(|port| u16::try_from(port.int()).is_err()) {
+        return Err(port.error("a port is at most 65535"));
+    }
+    let mut rules = service["develop"]["watch"].items().iter();
+    match rules.find(|rule| rule["action"].text().starts_with("sync") && !rule["target"].is_set()) {
+        Some(rule) => Err(rule.error("develop.watch: `sync` needs a `target`")),
+        None => Ok(()),
+    }
+}
+
+fn check_references(project: &Project, service: &Node) -> Result<(), Error> {
+    let needed = service["depends_on"].entries();
+    let needed =
+        needed.filter(|(name, one)| one["required"].is_set() || !project.disabled[name].is_given());
+    let needed = needed.map(|(name, at)| ("services", name, at));
+    for (kind, name, at) in references(service).chain(needed) {
+        if kind == "services" && project.disabled[name].is_given() {
+            return Err(at.error(format!("it depends on `{name}`, whose profile is not active")));
+        }
+        if project.root[kind].get(name).is_none() {
+            let hint = suggestion(name, project.root[kind].keys());
+            return Err(at.error(format!("`{name}` is not among the top-level `{kind}`{hint}")));
+        }
+    }
+    Ok(())
+}
+
+fn check_resource(kind: &str, name: &str, one: &Node) -> Result<(), Error> {
+    let given = |keys: &[&str]| keys.iter().filter(|key| one[key].is_given()).count();
+    let (sources, is_external) =
+        (given(&["file", "environment", "content"]), one["external"].is_set());
+    let problem = match kind {
+        "volumes" if is_external && given(&["driver", "driver_opts", "labels"]) > 0 => {
+            "an external volume has only a `name`"
+        }
+        "secrets" | "configs"
+            if sources > 1 || (sources + given(&["driver"]) == 0 && !is_external) =>
+        {
+            "write exactly one source, such as `file` or `environment`, or `external: true`"
+        }
+        _ => return Ok(()),
+    };
+    Err(one.error(format!("{kind}.{name}: {problem}")))
+}

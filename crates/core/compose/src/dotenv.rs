@@ -1,0 +1,99 @@
+//! Files of variables: `.env`, `env_file` and `label_file`.
+//!
+//! Owns: their grammar: quotes, escapes, comments, `export`. Does not know: which files count.
+//! Invariant: in a value, a variable of the caller wins over one of the file.
+
+use std::collections::BTreeSet;
+
+use crate::interpolate::{Lookup, expand};
+use crate::node::Budget;
+use crate::{Environment, Error, Place};
+
+/// Adds the variables of a file to `variables`.
+///
+/// # Errors
+/// Names the line that is wrong.
+pub fn parse(
+    path: &str,
+    text: &str,
+    outer: Lookup<'_>,
+    variables: &mut Environment,
+) -> Result<(), Error> {
+    let (text, mut budget) = (text.replace("\r\n", "\n"), Budget::new());
+    let (mut rest, mut place) =
+        (text.as_str(), Place { line: 1, column: 1, ..Place::of_file(path) });
+    while !rest.is_empty() {
+        let lookup = |name: &str| outer(name).or_else(|| variables.get(name).cloned());
+        let (pair, after) = statement(rest, &lookup).map_err(|why| place.error(why))?;
+        budget.spend(pair.as_ref().map_or(0, |(_, value)| value.len()), &place)?;
+        variables.extend(pair);
+        place.line += rest[..rest.len() - after.len()].matches('\n').count();
+        rest = after;
+    }
+    Ok(())
+}
+
+/// The same of `format: raw`, which takes values as they stand.
+pub(crate) fn parse_raw(text: &str, outer: Lookup<'_>, variables: &mut Environment) {
+    for line in text.lines().map(str::trim_start).filter(|line| !line.starts_with('#')) {
+        variables.extend(match line.split_once('=') {
+            Some((name, value)) => Some((name.to_owned(), value.to_owned())),
+            None => outer(line).map(|value| (line.to_owned(), value)),
+        });
+    }
+}
+
+type Statement<'a> = (Option<(String, String)>, &'a str);
+
+/// The first variable of a text, if its first line has one, and the text after it.
+fn statement<'a>(text: &'a str, lookup: Lookup<'_>) -> Result<Statement<'a>, String> {
+    let blank = [' ', '\t'];
+    let line_of = |text: &'a str| text.split_once('\n').unwrap_or((text, ""));
+    let text = text.trim_start_matches(blank);
+    if text.starts_with('#') {
+        return Ok((None, line_of(text).1));
+    }
+    let text = text.strip_prefix("export").filter(|rest| rest.starts_with(blank)).unwrap_or(text);
+    let (name, rest) = text.split_at(text.find(['=', ':', '\n']).unwrap_or(text.len()));
+    let name = name.trim();
+    if let Some(wrong) = name.chars().find(|c| !c.is_alphanumeric() && !"_.-[]".contains(*c)) {
+        return Err(format!("a variable's name cannot contain {wrong:?}: write NAME=value"));
+    }
+    let Some(rest) = rest.strip_prefix(['=', ':']).map(|rest| rest.trim_start_matches(blank))
+    else {
+        return Ok((lookup(name).map(|value| (name.to_owned(), value)), line_of(rest).1));
+    };
+    if name.is_empty() {
+        return Err("a variable has no name: write NAME=value".to_owned());
+    }
+    let (value, after) = match rest.chars().next() {
+        Some(quote @ ('"' | '\'')) => quoted(&rest[1..], quote)?,
+        _ => {
+            let (line, after) = line_of(rest);
+            (line.split(" #").next().unwrap_or_default().trim_end().to_owned(), after)
+        }
+    };
+    let is_literal = rest.starts_with('\'');
+    let value = if is_literal { value } else { expand(&value, lookup, &mut BTreeSet::new())? };
+    Ok((Some((name.to_owned(), value)), after))
+}
+
+/// The value up to the closing quote, and the text after it.
+fn quoted(text: &str, quote: char) -> Result<(String, &str), String> {
+    let (mut value, mut chars) = (String::new(), text.chars());
+    loop {
+        let mut next = || chars.next().ok_or_else(|| format!("the closing {quote} is missing"));
+        match next()? {
+            '\\' => match (next()?, quote == '"') {
+                (escaped, _) if escaped == quote => value.push(quote),
+                ('$', true) => value += "$$",
+                (escaped, true) if let Some(at) = "abfnrtv\\".find(escaped) => {
+                    value.push(b"\x07\x08\x0c\n\r\t\x0b\\"[at].into());
+                }
+                (other, _) => value.extend(['\\', other]),
+            },
+            end if end == quote => return Ok((value, chars.as_str())),
+            other => value.push(other),
+        }
+    }
+}

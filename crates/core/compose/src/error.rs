@@ -1,0 +1,55 @@
+//! Errors with their place in a file.
+//!
+//! Owns: their text, and the search for the nearest right word. Does not know: any field.
+
+use std::fmt::{self, Display, Formatter};
+use std::sync::Arc;
+
+/// Lines and columns count from 1; zero means the whole file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Place {
+    /// `None`: the value is a default, or comes from the command line.
+    pub file: Option<Arc<str>>,
+    pub line: usize,
+    pub column: usize,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Error {
+    pub place: Place,
+    pub message: String,
+}
+
+impl Place {
+    pub(crate) fn of_file(path: &str) -> Self {
+        Self { file: Some(path.into()), line: 0, column: 0 }
+    }
+
+    pub fn error(&self, message: impl Into<String>) -> Error {
+        Error { place: self.clone(), message: message.into() }
+    }
+}
+
+impl Display for Error {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let Self { place: Place { file, line, column }, message } = self;
+        match (file, line) {
+            (None, _) => f.write_str(message),
+            (Some(file), 0) => write!(f, "{file}: {message}"),
+            (Some(file), _) => write!(f, "{file}:{line}:{column}: {message}"),
+        }
+    }
+}
+
+impl std::error::Error for Error {}
+
+/// The end of a message that offers the nearest known word; empty if none is near.
+pub(crate) fn suggestion<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> String {
+    let word: String = word.chars().take(WORD_CHARS_MAX).collect();
+    let nearest = known.map(|other| (strsim::osa_distance(&word, other), other)).min();
+    let nearest = nearest.filter(|(distance, _)| *distance <= (word.len() / 3).max(2));
+    nearest.map(|(_, other)| format!("; did you mean `{other}`?")).unwrap_or_default()
+}
+
+/// The distance of two words takes the product of their lengths.
+const WORD_CHARS_MAX: usize = 64;

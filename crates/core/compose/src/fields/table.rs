@@ -1,0 +1,494 @@
+//! The rows of the table of fields.
+//!
+//! Owns: every field of the specification. `to` has the effect on a container, then on a service;
+//! without it both are `Translated`. Paths of a service's fields begin at the body of
+//! `/containers/create`, and at `ContainerSpec`; those in a list or map at the item's own object.
+//! Invariant: rows stand in the order of Compose's JSON, which its hashes depend on.
+
+use super::Effect::{self, Copied, Refused, Translated, Unused};
+use super::Form::{
+    self, Bytes, Context, Duration, Flag, Float, Int, IntOr, List, Main, Map, Mode, Object, Path,
+    Short, Target, Text, Word,
+};
+use super::Merge::{IfSame, Join, Replace, Unique};
+use super::Output::{Always, As, IfFalse, IfGiven, Never, Sorted};
+use super::row;
+use crate::merge::{by_name, by_port, by_target, by_text};
+use crate::short;
+
+pub const PROJECT: Form = Object(&[
+    row("configs", Map(&CONFIG)),
+    row("include", List(&Main("path", &INCLUDE))).output(Never),
+    row("models", Map(&MODEL)).output(Never),
+    row("name", Text),
+    row("networks", Map(&NETWORK)),
+    row("secrets", Map(&SECRET)),
+    row("services", Map(&SERVICE)).output(Always),
+    row("version", Text).output(Never),
+    row("volumes", Map(&VOLUME)),
+]);
+
+pub const SERVICE: Form = Object(&[
+    row("profiles", TEXTS).merge(Unique(by_text)),
+    row("annotations", LABELS)
+        .to(Copied("HostConfig.Annotations"), Refused("services have none: write `labels`")),
+    row("attach", Flag).output(IfGiven).to(Translated, Unused),
+    row("build", Main("context", &BUILD)).to(Translated, Unused),
+    row("develop", Object(&[row("watch", List(&WATCH))])).to(Translated, Unused),
+    row("blkio_config", BLKIO).to(Translated, LIMITS),
+    row("cap_add", TEXTS)
+        .merge(Unique(by_text))
+        .to(Copied("HostConfig.CapAdd"), Copied("CapabilityAdd")),
+    row("cap_drop", TEXTS)
+        .merge(Unique(by_text))
+        .to(Copied("HostConfig.CapDrop"), Copied("CapabilityDrop")),
+    row("cgroup_parent", Text).to(
+        Copied("HostConfig.CgroupParent"),
+        Refused("set cgroup_parent in the configuration of the nodes"),
+    ),
+    row("cgroup", Word(&["host", "private"])).to(Copied("HostConfig.CgroupnsMode"), ONE_HOST),
+    row("cpu_count", Int).both(WINDOWS),
+    row("cpu_percent", Float).both(WINDOWS),
+    row("cpu_period", Int).to(Copied("HostConfig.CpuPeriod"), LIMITS),
+    row("cpu_quota", Int).to(Copied("HostConfig.CpuQuota"), LIMITS),
+    row("cpu_rt_period", Int).both(REAL_TIME),
+    row("cpu_rt_runtime", Int).both(REAL_TIME),
+    row("cpus", Float),
+    row("cpuset", Text).both(Copied("HostConfig.CpusetCpus")),
+    row("cpu_shares", Int).both(Copied("HostConfig.CpuShares")),
+    row("command", COMMAND).merge(Replace).output(Always).to(Copied("Cmd"), Copied("Args")),
+    row("configs", FILES).merge(Unique(|one| by_target(one, ""))),
+    row("container_name", Text)
+        .to(Translated, Refused("tasks get their own names: write `aliases` under `networks`")),
+    row("credential_spec", CREDENTIALS).both(WINDOWS),
+    row("depends_on", Short(short::depends_on, &Map(&DEPENDENCY))),
+    row("deploy", DEPLOY),
+    row("device_cgroup_rules", TEXTS)
+        .merge(Unique(by_text))
+        .both(Copied("HostConfig.DeviceCgroupRules")),
+    row("devices", List(&Short(short::device, &DEVICE))).merge(Unique(|one| by_target(one, ""))),
+    row("dns", ONE_OR_MORE)
+        .merge(Unique(by_text))
+        .to(Copied("HostConfig.Dns"), Copied("DNSConfig.Nameservers")),
+    row("dns_opt", TEXTS)
+        .merge(Unique(by_text))
+        .to(Copied("HostConfig.DnsOptions"), Copied("DNSConfig.Options")),
+    row("dns_search", ONE_OR_MORE)
+        .merge(Unique(by_text))
+        .to(Copied("HostConfig.DnsSearch"), Copied("DNSConfig.Search")),
+    row("domainname", Text).to(Copied("Domainname"), Refused("write the whole name in `hostname`")),
+    row("entrypoint", COMMAND)
+        .merge(Replace)
+        .output(Always)
+        .to(Copied("Entrypoint"), Copied("Command")),
+    row("provider", PROVIDER).both(PLUGIN),
+    row("environment", VARIABLES),
+    row("env_file", Short(short::one_or_more, &List(&Main("path", &ENV_FILE))))
+        .merge(Unique(|one| by_text(&one["path"])))
+        .output(Never),
+    row("expose", TEXTS).merge(Unique(by_text)).to(Translated, Unused),
+    row("extends", Main("service", &Object(&[row("service", Text), row("file", Path)])))
+        .output(Never),
+    row("external_links", TEXTS).merge(Unique(by_text)).to(Translated, LINKS),
+    row("extra_hosts", HOSTS).merge(Unique(by_text)).output(Sorted),
+    row("group_add", TEXTS)
+        .merge(Unique(by_text))
+        .to(Copied("HostConfig.GroupAdd"), Copied("Groups")),
+    row("gpus", Short(short::gpus, &DEVICE_REQUESTS)),
+    row("hostname", Text).both(Copied("Hostname")),
+    row("healthcheck", HEALTHCHECK),
+    row("image", Text).both(Copied("Image")),
+    row("init", Flag).output(IfGiven).to(Copied("HostConfig.Init"), Copied("Init")),
+    row("ipc", Text).both(Copied("HostConfig.IpcMode")),
+    row("isolation", Text).to(Copied("HostConfig.Isolation"), Copied("Isolation")),
+    row("labels", LABELS).both(Copied("Labels")),
+    row("label_file", PATHS),
+    row("links", TEXTS).merge(Unique(by_text)).to(Translated, LINKS),
+    row("logging", LOGGING).merge(IfSame("driver")),
+    row("mem_limit", Bytes).to(Copied("HostConfig.Memory"), Translated),
+    row("mem_reservation", Bytes).to(Copied("HostConfig.MemoryReservation"), Translated),
+    row("memswap_limit", Bytes).to(Copied("HostConfig.MemorySwap"), Translated),
+    row("mem_swappiness", Bytes).to(Copied("HostConfig.MemorySwappiness"), Translated),
+    row("mac_address", Text).to(Translated, ADDRESS),
+    row("models", Short(short::pairs, &Map(&MODEL_USE))).both(PLUGIN),
+    row("network_mode", Text),
+    row("networks", Short(short::pairs, &Map(&ENDPOINT))),
+    row("oom_kill_disable", Flag)
+        .to(Copied("HostConfig.OomKillDisable"), Refused("write `oom_score_adj`")),
+    row("oom_score_adj", Int).to(Copied("HostConfig.OomScoreAdj"), Copied("OomScoreAdj")),
+    row("pid", Text).both(Copied("HostConfig.PidMode")),
+    row("pids_limit", Int).to(Copied("HostConfig.PidsLimit"), Translated),
+    row("platform", Text),
+    row("ports", Short(short::ports, &List(&PORT))).merge(Unique(by_port)),
+    row("privileged", Flag).both(Copied("HostConfig.Privileged")),
+    row("pull_policy", Text),
+    row("pull_refresh_after", Text).output(Never).both(REFRESH),
+    row("read_only", Flag).to(Copied("HostConfig.ReadonlyRootfs"), Copied("ReadOnly")),
+    row("restart", Text),
+    row("runtime", Text).to(
+        Copied("HostConfig.Runtime"),
+        Refused("nodes have one runtime: for graphics cards write `gpus`"),
+    ),
+    row("scale", Int).output(IfGiven),
+    row("secrets", FILES).merge(Unique(|one| by_target(one, "/run/secrets"))),
+    row("security_opt", TEXTS).merge(Unique(by_text)),
+    row("shm_size", Bytes).both(Copied("HostConfig.ShmSize")),
+    row("stdin_open", Flag).both(Copied("OpenStdin")),
+    row("stop_grace_period", Duration).output(IfGiven).to(Translated, Copied("StopGracePeriod")),
+    row("stop_signal", Text).both(Copied("StopSignal")),
+    row("storage_opt", LABELS).both(Copied("HostConfig.StorageOpt")),
+    row("sysctls", LABELS).to(Copied("HostConfig.Sysctls"), Copied("Sysctls")),
+    row("tmpfs", ONE_OR_MORE).merge(Unique(by_name)),
+    row("tty", Flag).to(Copied("Tty"), Copied("TTY")),
+    row("ulimits", ULIMITS),
+    row("use_api_socket", Flag).both(SOCKET),
+    row("user", Text).both(Copied("User")),
+    row("userns_mode", Text)
+        .to(Copied("HostConfig.UsernsMode"), Refused("nodes remap no users: leave it out")),
+    row("uts", Text).both(Copied("HostConfig.UTSMode")),
+    row("volumes", List(&Short(short::volume, &MOUNT))).merge(Unique(|one| by_target(one, ""))),
+    row("volumes_from", TEXTS)
+        .merge(Unique(by_text))
+        .to(Translated, Refused("tasks may run on different nodes: name the `volumes`")),
+    row("working_dir", Text).to(Copied("WorkingDir"), Copied("Dir")),
+    row("pre_start", List(&HOOK))
+        .to(Translated, Refused("write a service that this one `depends_on` to complete")),
+    row("post_start", List(&HOOK)).to(Translated, HOOKS),
+    row("pre_stop", List(&HOOK)).to(Translated, HOOKS),
+]);
+
+const BUILD: Form = Object(&[
+    row("context", Context),
+    row("dockerfile", Text),
+    row("dockerfile_inline", Text),
+    row("entitlements", TEXTS),
+    row("args", VARIABLES),
+    row("provenance", Text),
+    row("sbom", Text),
+    row("ssh", Short(short::assignments, &TEXTS)).merge(Unique(by_name)),
+    row("labels", LABELS),
+    row("cache_from", TEXTS),
+    row("cache_to", TEXTS),
+    row("no_cache", Flag),
+    row("no_cache_filter", ONE_OR_MORE),
+    row("additional_contexts", Short(short::pairs, &Map(&Context))),
+    row("pull", Flag),
+    row("extra_hosts", HOSTS).merge(Unique(by_text)).output(Sorted),
+    row("isolation", Text),
+    row("network", Text),
+    row("target", Text),
+    row("secrets", FILES),
+    row("shm_size", Bytes),
+    row("tags", TEXTS).merge(Unique(by_text)),
+    row("ulimits", ULIMITS),
+    row("platforms", TEXTS),
+    row("privileged", Flag),
+]);
+
+const WATCH: Form = Object(&[
+    row("path", Path).required(),
+    row("action", Word(&["rebuild", "sync", "restart", "sync+restart", "sync+exec"])).required(),
+    row("target", Text),
+    row("exec", HOOK).output(Always),
+    row("include", ONE_OR_MORE),
+    row("ignore", ONE_OR_MORE),
+    row("initial_sync", Flag),
+]);
+
+const HOOK: Form = Object(&[
+    row("command", COMMAND).output(Always),
+    row("image", Text),
+    row("user", Text),
+    row("privileged", Flag),
+    row("working_dir", Text),
+    row("environment", VARIABLES),
+    row("per_replica", Flag),
+]);
+
+const BLKIO: Form = Object(&[
+    row("weight", Int).to(Copied("HostConfig.BlkioWeight"), Translated),
+    row("weight_device", List(&DEVICE_WEIGHT)),
+    row("device_read_bps", List(&DEVICE_RATE)),
+    row("device_read_iops", List(&DEVICE_RATE)),
+    row("device_write_bps", List(&DEVICE_RATE)),
+    row("device_write_iops", List(&DEVICE_RATE)),
+]);
+
+const DEVICE_WEIGHT: Form = Object(&[
+    row("path", Text).output(As("Path")).to(Copied("Path"), Translated),
+    row("weight", Int).output(As("Weight")).to(Copied("Weight"), Translated),
+]);
+
+const DEVICE_RATE: Form = Object(&[
+    row("path", Text).output(As("Path")).to(Copied("Path"), Translated),
+    row("rate", Bytes).output(As("Rate")).to(Copied("Rate"), Translated),
+]);
+
+const FILE: Form = Object(&[
+    row("source", Text).required(),
+    row("target", Text),
+    row("uid", Text),
+    row("gid", Text),
+    row("mode", Mode).output(IfGiven),
+]);
+
+const CREDENTIALS: Form = Object(&[row("config", Text), row("file", Text), row("registry", Text)]);
+
+const DEPENDENCY: Form = Object(&[
+    row(
+        "condition",
+        Word(&["service_started", "service_healthy", "service_completed_successfully"]),
+    )
+    .required(),
+    row("restart", Flag).to(Translated, Unused),
+    row("required", Flag).output(Always),
+]);
+
+const DEPLOY: Form = Object(&[
+    row("mode", Text).to(Unused, Translated),
+    row("replicas", Int).output(IfGiven),
+    row("labels", LABELS).to(Unused, Translated),
+    row("update_config", ROLLOUT).to(Unused, Translated),
+    row("rollback_config", ROLLOUT).to(Unused, Translated),
+    row("resources", Object(&[row("limits", RESOURCE_LIMITS), row("reservations", RESERVATIONS)]))
+        .output(Always),
+    row("restart_policy", RESTART_POLICY),
+    row("placement", PLACEMENT).output(Always).to(Unused, Translated),
+    row("endpoint_mode", Text).to(Unused, Translated),
+]);
+
+const ROLLOUT: Form = Object(&[
+    row("parallelism", Int).output(IfGiven),
+    row("delay", Duration),
+    row("failure_action", Text),
+    row("monitor", Duration),
+    row("max_failure_ratio", Float),
+    row("order", Word(&["start-first", "stop-first"])),
+]);
+
+const RESOURCE_LIMITS: Form = Object(&[
+    row("cpus", Float),
+    row("memory", Bytes).to(Copied("HostConfig.Memory"), Translated),
+    row("pids", Int).to(Copied("HostConfig.PidsLimit"), Translated),
+]);
+
+const RESERVATIONS: Form = Object(&[
+    row("cpus", Float).to(Unused, Translated),
+    row("memory", Bytes).to(Copied("HostConfig.MemoryReservation"), Translated),
+    row("devices", DEVICE_REQUESTS),
+    row("generic_resources", List(&Object(&[row("discrete_resource_spec", GENERIC_RESOURCE)])))
+        .to(Unused, Translated),
+]);
+
+const GENERIC_RESOURCE: Form =
+    Object(&[row("kind", Text).output(Always), row("value", Int).output(Always)]);
+
+const RESTART_POLICY: Form = Object(&[
+    row("condition", Text),
+    row("delay", Duration).output(IfGiven).to(Unused, Translated),
+    row("max_attempts", Int).output(IfGiven),
+    row("window", Duration).output(IfGiven).to(Unused, Translated),
+]);
+
+const PLACEMENT: Form = Object(&[
+    row("constraints", TEXTS),
+    row("preferences", List(&Object(&[row("spread", Text)]))),
+    row("max_replicas_per_node", Int),
+]);
+
+const DEVICE: Form = Object(&[
+    row("source", Text).required().both(Copied("PathOnHost")),
+    row("target", Text).both(Copied("PathInContainer")),
+    row("permissions", Text).both(Copied("CgroupPermissions")),
+]);
+
+const DEVICE_REQUEST: Form = Object(&[
+    row("capabilities", TEXTS),
+    row("driver", Text).both(Copied("Driver")),
+    row("count", Int).both(Copied("Count")),
+    row("device_ids", TEXTS).both(Copied("DeviceIDs")),
+    row("options", LABELS).both(DRIVER_OPTIONS),
+]);
+
+const PROVIDER: Form = Object(&[row("type", Text).required(), row("options", Map(&ONE_OR_MORE))]);
+
+const ENV_FILE: Form =
+    Object(&[row("path", Path).required(), row("format", Word(&["raw"])), row("required", Flag)]);
+
+const HEALTHCHECK: Form = Object(&[
+    row("test", Short(short::health_test, &TEXTS)).merge(Replace).both(Copied("Healthcheck.Test")),
+    row("timeout", Duration).output(IfGiven).both(Copied("Healthcheck.Timeout")),
+    row("interval", Duration).output(IfGiven).both(Copied("Healthcheck.Interval")),
+    row("retries", Int).output(IfGiven).both(Copied("Healthcheck.Retries")),
+    row("start_period", Duration).output(IfGiven).both(Copied("Healthcheck.StartPeriod")),
+    row("start_interval", Duration).output(IfGiven).both(Copied("Healthcheck.StartInterval")),
+    row("disable", Flag),
+]);
+
+const LOGGING: Form = Object(&[
+    row("driver", Text).to(Copied("HostConfig.LogConfig.Type"), Translated),
+    row("options", LABELS).to(Copied("HostConfig.LogConfig.Config"), Translated),
+]);
+
+const MODEL_USE: Form = Object(&[row("endpoint_var", Text), row("model_var", Text)]);
+
+const ENDPOINT: Form = Object(&[
+    row("aliases", TEXTS).merge(Unique(by_text)),
+    row("driver_opts", LABELS).both(Copied("DriverOpts")),
+    row("gw_priority", Int).to(Copied("GwPriority"), ONE_HOST),
+    row("interface_name", Text).to(Translated, ONE_HOST),
+    row("ipv4_address", Text).to(Copied("IPAMConfig.IPv4Address"), ADDRESS),
+    row("ipv6_address", Text).to(Copied("IPAMConfig.IPv6Address"), ADDRESS),
+    row("link_local_ips", TEXTS)
+        .merge(Unique(by_text))
+        .to(Copied("IPAMConfig.LinkLocalIPs"), ADDRESS),
+    row("mac_address", Text).to(Copied("MacAddress"), ADDRESS),
+    row("priority", Int),
+]);
+
+const PORT: Form = Object(&[
+    row("name", Text).to(Unused, Copied("Name")),
+    row("mode", Text).to(Unused, Copied("PublishMode")),
+    row("host_ip", Text),
+    row("target", Int).required().to(Translated, Copied("TargetPort")),
+    row("published", Text),
+    row("protocol", Text).to(Translated, Copied("Protocol")),
+    row("app_protocol", Text).both(Unused),
+]);
+
+const MOUNT: Form = Object(&[
+    row("type", Word(&["bind", "volume", "tmpfs", "cluster", "npipe", "image"]))
+        .required()
+        .both(Copied("Type")),
+    row("source", Text).both(Copied("Source")),
+    row("target", Target).required().both(Copied("Target")),
+    row("read_only", Flag).both(Copied("ReadOnly")),
+    row("consistency", Text).both(Copied("Consistency")),
+    row("bind", BIND_OPTIONS),
+    row("volume", VOLUME_OPTIONS),
+    row("tmpfs", TMPFS_OPTIONS),
+    row("image", Object(&[row("subpath", Text).both(Copied("ImageOptions.Subpath"))])),
+]);
+
+const BIND_OPTIONS: Form = Object(&[
+    row("selinux", Word(&["z", "Z"])).to(Translated, Unused),
+    row("propagation", Text).both(Copied("BindOptions.Propagation")),
+    row("create_host_path", Flag).output(IfFalse),
+    row("recursive", Word(&["enabled", "disabled", "writable", "readonly"])),
+]);
+
+const VOLUME_OPTIONS: Form = Object(&[
+    row("labels", LABELS).both(Copied("VolumeOptions.Labels")),
+    row("nocopy", Flag).both(Copied("VolumeOptions.NoCopy")),
+    row("subpath", Text).both(Copied("VolumeOptions.Subpath")),
+]);
+
+const TMPFS_OPTIONS: Form = Object(&[
+    row("size", Bytes).both(Copied("TmpfsOptions.SizeBytes")),
+    row("mode", Int).both(Copied("TmpfsOptions.Mode")),
+]);
+
+const INCLUDE: Form =
+    Object(&[row("path", PATHS), row("env_file", PATHS), row("project_directory", Path)]);
+
+const MODEL: Form = Object(&[
+    row("name", Text),
+    row("model", Text).required(),
+    row("context_size", Int),
+    row("runtime_flags", TEXTS),
+]);
+
+const NETWORK: Form = Short(
+    short::resource,
+    &Object(&[
+        row("name", Text).both(Copied("Name")),
+        row("driver", Text).both(Copied("Driver")),
+        row("driver_opts", LABELS).both(Copied("Options")),
+        row("ipam", IPAM).output(Always),
+        row("external", Flag),
+        row("internal", Flag).both(Copied("Internal")),
+        row("attachable", Flag).both(Copied("Attachable")),
+        row("labels", LABELS).both(Copied("Labels")),
+        row("enable_ipv4", Flag).output(IfGiven).both(Copied("EnableIPv4")),
+        row("enable_ipv6", Flag).output(IfGiven).both(Copied("EnableIPv6")),
+    ]),
+);
+
+const IPAM: Form = Object(&[
+    row("driver", Text).both(Copied("IPAM.Driver")),
+    row("config", List(&POOL)).merge(Join(|one| by_text(&one["subnet"]))),
+    row("options", LABELS).both(DRIVER_OPTIONS),
+]);
+
+const POOL: Form = Object(&[
+    row("subnet", Text).both(Copied("Subnet")),
+    row("gateway", Text).both(Copied("Gateway")),
+    row("ip_range", Text).both(Copied("IPRange")),
+    row("aux_addresses", LABELS).both(Copied("AuxiliaryAddresses")),
+]);
+
+const VOLUME: Form = Short(
+    short::resource,
+    &Object(&[
+        row("name", Text).to(Copied("Name"), Translated),
+        row("driver", Text).to(Copied("Driver"), Copied("DriverConfig.Name")),
+        row("driver_opts", LABELS).to(Copied("DriverOpts"), Copied("DriverConfig.Options")),
+        row("external", Flag),
+        row("labels", LABELS).both(Copied("Labels")),
+    ]),
+);
+
+const SECRET: Form = Short(
+    short::resource,
+    &Object(&[
+        row("name", Text),
+        row("file", Path),
+        row("environment", Text),
+        row("external", Flag).to(CLUSTER, Translated),
+        row("labels", LABELS).to(Unused, Copied("Labels")),
+        row("driver", Text).both(SECRET_DRIVER),
+        row("driver_opts", LABELS).both(SECRET_DRIVER),
+        row("template_driver", Text).to(CLUSTER, Copied("Templating.Name")),
+    ]),
+);
+
+const CONFIG: Form = Short(
+    short::resource,
+    &Object(&[
+        row("name", Text),
+        row("file", Path),
+        row("environment", Text),
+        row("content", Text),
+        row("external", Flag).to(CLUSTER, Translated),
+        row("labels", LABELS).to(Unused, Copied("Labels")),
+        row("template_driver", Text).to(CLUSTER, Copied("Templating.Name")),
+    ]),
+);
+
+const TEXTS: Form = List(&Text);
+const ONE_OR_MORE: Form = Short(short::one_or_more, &TEXTS);
+const PATHS: Form = Short(short::one_or_more, &List(&Path));
+const COMMAND: Form = Short(short::command, &TEXTS);
+const LABELS: Form = Short(short::labels, &Map(&Text));
+const VARIABLES: Form = Short(short::pairs, &Map(&Text));
+const HOSTS: Form = Short(short::assignments, &List(&Short(short::host, &Text)));
+const FILES: Form = List(&Main("source", &FILE));
+const DEVICE_REQUESTS: Form = List(&Short(short::device_request, &DEVICE_REQUEST));
+const ULIMITS: Form =
+    Map(&IntOr(&Object(&[row("soft", Int).required(), row("hard", Int).required()])));
+
+const ADDRESS: Effect = Refused("tasks get their addresses anew: use the name of the service");
+const CLUSTER: Effect = Refused("only a cluster has this: write `file`, or deploy a stack");
+const DRIVER_OPTIONS: Effect = Refused("no driver here takes options: leave them out");
+const HOOKS: Effect = Refused("tasks have no hooks: put the command into the `entrypoint`");
+const LIMITS: Effect = Refused("services have other limits: write `deploy.resources.limits`");
+const LINKS: Effect = Refused("services find each other by name: write `networks` and `aliases`");
+const ONE_HOST: Effect =
+    Refused("services do not have it: leave it out, or use `shoal compose up`");
+const PLUGIN: Effect =
+    Refused("providers and models are not supported: run a service with an `image`");
+const REAL_TIME: Effect = Refused("real-time scheduling is not supported: write `cpus`");
+const REFRESH: Effect = Refused("write `pull_policy: always`");
+const SECRET_DRIVER: Effect = Refused("plugins are not supported: write `file` or `environment`");
+const SOCKET: Effect = Refused("mount /var/run/docker.sock under `volumes`");
+const WINDOWS: Effect = Refused("it is for Windows: leave it out");

@@ -1,0 +1,95 @@
+//! Variables in values: `$A`, `${A:-default}`, `${A:?message}`, `${A:+other}`.
+//!
+//! Owns: their grammar. Does not know: where values come from.
+//! Invariant: a variable's value is never searched for further variables.
+
+use std::collections::BTreeSet;
+
+pub(crate) type Lookup<'a> = &'a dyn Fn(&str) -> Option<String>;
+
+/// Replaces the variables of a text. Names that are not set, and have no default, go to `unset`.
+pub(crate) fn expand(
+    text: &str,
+    lookup: Lookup<'_>,
+    unset: &mut BTreeSet<String>,
+) -> Result<String, String> {
+    Expansion { lookup, unset }.text(text, 0)
+}
+
+struct Expansion<'a> {
+    lookup: Lookup<'a>,
+    unset: &'a mut BTreeSet<String>,
+}
+
+impl Expansion<'_> {
+    fn text(&mut self, text: &str, depth: usize) -> Result<String, String> {
+        let (mut result, mut rest) = (String::new(), text);
+        while let Some((before, after)) = rest.split_once('$') {
+            result += before;
+            let name = name_in(after);
+            rest = if let Some(inner) = after.strip_prefix('{') {
+                let end = closing_brace(inner).ok_or_else(|| malformed(inner))?;
+                result += &self.variable(&inner[..end], depth)?;
+                &inner[end + 1..]
+            } else if name.is_empty() {
+                result.push('$');
+                after.strip_prefix('$').unwrap_or(after)
+            } else {
+                result += &self.variable(name, depth)?;
+                &after[name.len()..]
+            };
+            if result.len() > VALUE_BYTES_MAX {
+                return Err(format!("a value expands to more than {VALUE_BYTES_MAX} bytes"));
+            }
+        }
+        Ok(result + rest)
+    }
+
+    fn variable(&mut self, inner: &str, depth: usize) -> Result<String, String> {
+        let name = name_in(inner);
+        if name.is_empty() || depth > DEPTH_MAX {
+            return Err(malformed(inner));
+        }
+        let (rule, value) = (&inner[name.len()..], (self.lookup)(name));
+        if rule.is_empty() {
+            self.unset.extend(value.is_none().then(|| name.to_owned()));
+            return Ok(value.unwrap_or_default());
+        }
+        // With a colon, an empty value counts as none.
+        let value = value.filter(|value| !rule.starts_with(':') || !value.is_empty());
+        match (rule.strip_prefix(':').unwrap_or(rule).split_at_checked(1), value) {
+            (Some(("-" | "?", _)), Some(value)) => Ok(value),
+            (Some(("-", word)), None) | (Some(("+", word)), Some(_)) => self.text(word, depth + 1),
+            (Some(("+", _)), None) => Ok(String::new()),
+            (Some(("?", word)), None) => {
+                let (why, colon) =
+                    (self.text(word, depth + 1)?, if word.is_empty() { "" } else { ": " });
+                Err(format!("required variable {name} is missing a value{colon}{why}"))
+            }
+            _ => Err(malformed(inner)),
+        }
+    }
+}
+
+/// The name with which a text begins; empty if it has none.
+fn name_in(text: &str) -> &str {
+    let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
+    if text.starts_with(|first: char| first.is_ascii_digit()) { "" } else { &text[..end] }
+}
+
+fn closing_brace(text: &str) -> Option<usize> {
+    let mut open = 1;
+    let balanced = text.bytes().position(|byte| {
+        open += i64::from(byte == b'{') - i64::from(byte == b'}');
+        open == 0
+    });
+    balanced.or_else(|| text.rfind('}'))
+}
+
+fn malformed(inner: &str) -> String {
+    let inner: String = inner.chars().take(40).collect();
+    format!("`${{{inner}` is no variable: write ${{NAME}} or ${{NAME:-default}}, and $$ for a $")
+}
+
+const DEPTH_MAX: usize = 32;
+const VALUE_BYTES_MAX: usize = 1 << 20;

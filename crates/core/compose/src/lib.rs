@@ -1,0 +1,32 @@
+//! Compose files: text in, project out.
+//!
+//! Owns: the Compose specification, and its translation to containers and services.
+//! Does not know: the file system, the environment, a daemon. The caller gives the first two.
+//! Invariant: the resolved model and its hashes equal those of `docker compose` 5.5, so that both
+//! tools manage one project. Every value knows its place in a file.
+
+mod canonical;
+mod check;
+mod defaults;
+pub mod dotenv;
+mod error;
+pub mod fields;
+mod interpolate;
+mod load;
+mod merge;
+mod node;
+pub mod path;
+mod project;
+mod render;
+mod short;
+mod yaml;
+
+pub use error::{Error, Place};
+pub use load::{Options, ReadFile, load};
+pub use node::{Node, Value};
+pub use project::{Project, Target};
+pub use render::{hash, sha256};
+pub use short::split_words;
+
+/// Variables by name.
+pub type Environment = std::collections::BTreeMap<String, String>;

@@ -1,0 +1,306 @@
+//! From files to a project.
+//!
+//! Owns: the order of the steps, the project's name, `include` and `extends`.
+//! Does not know: the file system; the caller reads.
+//! Invariant: the same files and variables give the same project.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::canonical::Folders;
+use crate::error::suggestion;
+use crate::fields::{Merge, PROJECT, SERVICE};
+use crate::interpolate::expand;
+use crate::merge::{merge, settle};
+use crate::node::Budget;
+use crate::{Environment, Error, Node, Place, Project, Value, check, defaults, dotenv, path, yaml};
+
+/// Reads the file at an absolute path; `None` if there is none.
+pub type ReadFile<'a> = &'a dyn Fn(&str) -> Result<Option<Vec<u8>>, String>;
+
+/// All paths are absolute.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// Later ones override earlier ones.
+    pub files: Vec<String>,
+    /// The project's folder; empty: that of the first file.
+    pub dir: String,
+    /// Empty: from `COMPOSE_PROJECT_NAME`, the files or the folder.
+    pub name: String,
+    pub environment: Environment,
+    /// Empty: `.env` of the project's folder, if it is there.
+    pub env_files: Vec<String>,
+    /// Empty: those of `COMPOSE_PROFILES`. `*` is all of them.
+    pub profiles: Vec<String>,
+    /// Services that a command names: their profiles are active too.
+    pub services: Vec<String>,
+}
+
+/// Reads a project.
+///
+/// # Errors
+/// The first fault in its files, with its place.
+pub fn load(options: &Options, read: ReadFile<'_>) -> Result<Project, Error> {
+    let nowhere = Place::default();
+    let first = options.files.first().ok_or_else(|| nowhere.error("name a Compose file"))?;
+    let dir = if options.dir.is_empty() { path::parent(first) } else { options.dir.clone() };
+    let (unset, documents, chain) = Default::default();
+    let mut loader = Loader { read, budget: Budget::new(), unset, documents, chain };
+    let mut environment = loader.environment(&options.environment, &options.env_files, &dir)?;
+    let name = loader.name(options, &environment, &dir)?;
+    environment.insert(NAME_VARIABLE.to_owned(), name.clone());
+    let scope = Scope { dir: &dir, environment: &environment };
+    let mut root = loader.files(&options.files, scope, &nowhere)?;
+    if !root.entries().any(|(_, part)| part.is_given()) {
+        return Err(Place::of_file(first).error("the file is empty: begin with `services:`"));
+    }
+    check::check_shape(&root)?;
+    defaults::fill_project(&mut root, &name);
+    let unset = |name| format!("The \"{name}\" variable is not set. Defaulting to a blank string.");
+    let warnings = loader.unset.iter().map(unset).collect();
+    let (files, disabled) = (options.files.clone(), Node::default());
+    let mut project = Project { name, dir, files, environment, root, disabled, warnings };
+    project.apply_profiles(options);
+    for service in project.root.entry("services").children_mut() {
+        loader.add_variables(service, &project.environment)?;
+    }
+    check::check_project(&project)?;
+    Ok(project)
+}
+
+/// The folder and the variables with which a file is read.
+#[derive(Clone, Copy)]
+struct Scope<'a> {
+    dir: &'a str,
+    environment: &'a Environment,
+}
+
+impl<'a> Scope<'a> {
+    fn folders(self) -> Folders<'a> {
+        Folders { dir: self.dir, home: self.environment.get("HOME").map_or("", String::as_str) }
+    }
+}
+
+struct Loader<'a> {
+    read: ReadFile<'a>,
+    budget: Budget,
+    unset: BTreeSet<String>,
+    /// By their file, which is read once: it may be a pipe.
+    documents: BTreeMap<String, Vec<Node>>,
+    /// Files and services that are being resolved, to find cycles.
+    chain: Vec<String>,
+}
+
+impl Loader<'_> {
+    fn text(&mut self, path: &str, at: &Place) -> Result<Option<String>, Error> {
+        let bytes =
+            (self.read)(path).map_err(|why| at.error(format!("cannot read {path}: {why}")))?;
+        let (Some(bytes), file) = (bytes, Place::of_file(path)) else { return Ok(None) };
+        self.budget.spend(bytes.len(), &file)?;
+        base::decode_text(&bytes).map(Some).map_err(|why| file.error(format!("it {why}")))
+    }
+
+    fn required_text(&mut self, path: &str, at: &Place) -> Result<String, Error> {
+        self.text(path, at)?.ok_or_else(|| at.error(format!("no such file: {path}")))
+    }
+
+    fn documents(&mut self, path: &str, at: &Place) -> Result<&[Node], Error> {
+        if !self.documents.contains_key(path) {
+            let text = self.required_text(path, at)?;
+            self.documents.insert(path.to_owned(), yaml::parse(path, &text, &mut self.budget)?);
+        }
+        Ok(&self.documents[path])
+    }
+
+    fn environment(
+        &mut self,
+        outer: &Environment,
+        files: &[String],
+        dir: &str,
+    ) -> Result<Environment, Error> {
+        let (mut all, nowhere, default) =
+            (Environment::new(), Place::default(), path::join(dir, ".env"));
+        let lookup = |name: &str| outer.get(name).cloned();
+        if files.is_empty()
+            && let Some(text) = self.text(&default, &nowhere)?
+        {
+            dotenv::parse(&default, &text, &lookup, &mut all)?;
+        }
+        for file in files {
+            dotenv::parse(file, &self.required_text(file, &nowhere)?, &lookup, &mut all)?;
+        }
+        all.extend(outer.clone());
+        self.budget.spend(all.values().map(|value| value.len() + 1).sum(), &nowhere)?;
+        Ok(all)
+    }
+
+    fn name(&mut self, options: &Options, all: &Environment, dir: &str) -> Result<String, Error> {
+        let nowhere = Place::default();
+        let mut of_files = Node::default();
+        for file in &options.files {
+            let names = self.documents(file, &nowhere)?.iter().map(|document| &document["name"]);
+            of_files = names.rev().find(|name| name.is_set()).cloned().unwrap_or(of_files);
+        }
+        self.interpolate(&mut of_files, all)?;
+        let names = [
+            options.name.clone(),
+            all.get(NAME_VARIABLE).cloned().unwrap_or_default(),
+            normal_name(of_files.text()),
+            normal_name(dir.rsplit('/').next().unwrap_or_default()),
+        ];
+        match names.into_iter().find(|name| !name.is_empty()).unwrap_or_default() {
+            name if !name.is_empty() && name == normal_name(&name) => Ok(name),
+            name => Err(nowhere.error(format!(
+                "invalid project name \"{name}\": write lowercase letters, digits, - and _, and \
+                 begin with a letter or digit"
+            ))),
+        }
+    }
+
+    fn interpolate(&mut self, node: &mut Node, environment: &Environment) -> Result<(), Error> {
+        if node.text().contains('$') {
+            let text = expand(node.text(), &|name| environment.get(name).cloned(), &mut self.unset);
+            node.value = text.map_err(|why| node.error(why))?.into();
+        }
+        self.budget.spend(node.text().len(), &node.place)?;
+        node.children_mut().try_for_each(|child| self.interpolate(child, environment))
+    }
+
+    fn enter(&mut self, step: String, at: &Place) -> Result<(), Error> {
+        if let Some(first) = self.chain.iter().position(|known| *known == step) {
+            let cycle = self.chain[first..].join(" -> ");
+            return Err(at.error(format!("cycle detected: {cycle} -> {step}")));
+        }
+        if self.chain.len() == CHAIN_MAX {
+            return Err(at.error(format!("`include` and `extends` go at most {CHAIN_MAX} deep")));
+        }
+        self.chain.push(step);
+        Ok(())
+    }
+
+    /// The files of the project, or of one entry of `include`, merged.
+    fn files(&mut self, files: &[String], scope: Scope<'_>, at: &Place) -> Result<Node, Error> {
+        let mut root = Node::default();
+        for file in files {
+            self.enter(file.clone(), at)?;
+            for document in self.documents(file, at)?.to_vec() {
+                merge(&mut root, self.document(file, document, scope)?, &PROJECT, Merge::Deep);
+                settle(&mut root);
+            }
+            self.chain.pop();
+        }
+        for service in root.entry("services").children_mut().filter(|one| one.is_given()) {
+            defaults::fill_from_scope(service, scope.dir, scope.environment);
+        }
+        Ok(root)
+    }
+
+    fn document(&mut self, file: &str, mut own: Node, scope: Scope<'_>) -> Result<Node, Error> {
+        if !matches!(own.value, Value::Map(_) | Value::Null) {
+            return Err(own.error("a Compose file is a mapping: begin with `services:`"));
+        }
+        self.interpolate(&mut own, scope.environment)?;
+        scope.folders().convert(&mut own, &PROJECT, "")?;
+        self.budget.spend(own.weight(), &own.place)?;
+        let mut whole = Node::default();
+        for entry in own.remove("include").items() {
+            merge(&mut whole, self.include(entry, scope)?, &PROJECT, Merge::Deep);
+        }
+        merge(&mut whole, own, &PROJECT, Merge::Deep);
+        let siblings = whole["services"].clone();
+        for service in whole.entry("services").children_mut() {
+            self.extend(service, (file, &siblings), scope)?;
+        }
+        Ok(whole)
+    }
+
+    fn include(&mut self, entry: &Node, scope: Scope<'_>) -> Result<Node, Error> {
+        let paths = |key: &str| entry[key].texts().map(str::to_owned).collect::<Vec<_>>();
+        let files = paths("path");
+        let first = files.first().ok_or_else(|| entry.error("include: `path` is missing"))?;
+        let dir = entry["project_directory"].scalar().unwrap_or_else(|| path::parent(first));
+        let environment = self.environment(scope.environment, &paths("env_file"), &dir)?;
+        let scope = Scope { dir: &dir, environment: &environment };
+        let mut included = self.files(&files, scope, &entry.place)?;
+        included.map_mut().retain(|key, _| !key.starts_with("x-"));
+        Ok(included)
+    }
+
+    /// Puts a service over its base. `siblings` are those services of `file` that are converted.
+    fn extend(
+        &mut self,
+        service: &mut Node,
+        (file, siblings): (&str, &Node),
+        scope: Scope<'_>,
+    ) -> Result<(), Error> {
+        let (extends, none) = (service.remove("extends"), Node::default());
+        if !extends.is_given() {
+            return Ok(());
+        }
+        let (name, dir) = (extends["service"].text(), path::parent(extends["file"].text()));
+        let (file, siblings, scope) = match extends["file"].text() {
+            "" => (file, siblings, scope),
+            other => (other, &none, Scope { dir: &dir, ..scope }),
+        };
+        self.enter(format!("{name} of {file}"), &extends.place)?;
+        let mut base = match siblings.get(name) {
+            Some(base) => base.clone(),
+            None => self.service_of(file, &extends["service"], scope)?,
+        };
+        self.budget.spend(base.weight(), &extends.place)?;
+        self.extend(&mut base, (file, siblings), scope)?;
+        self.chain.pop();
+        settle(&mut base);
+        let own = std::mem::take(&mut service.value);
+        merge(&mut base, service.with(own), &SERVICE, Merge::Deep);
+        service.value = base.value;
+        Ok(())
+    }
+
+    /// One service of a file; faults of its other services do not matter.
+    fn service_of(&mut self, file: &str, at: &Node, scope: Scope<'_>) -> Result<Node, Error> {
+        let name = at.text();
+        let all = self.documents(file, &at.place)?.iter().map(|document| &document["services"]);
+        let Some(mut base) = all.clone().rev().find_map(|services| services.get(name)).cloned()
+        else {
+            let hint = suggestion(name, all.flat_map(Node::keys));
+            return Err(at.error(format!("extends: {file} has no service `{name}`{hint}")));
+        };
+        self.interpolate(&mut base, scope.environment)?;
+        scope.folders().convert(&mut base, &SERVICE, &format!("services.{name}"))?;
+        Ok(base)
+    }
+
+    /// Adds `env_file` to a service's environment, and `label_file` to its labels.
+    fn add_variables(&mut self, service: &mut Node, outer: &Environment) -> Result<(), Error> {
+        for (files, field) in [("env_file", "environment"), ("label_file", "labels")] {
+            let mut variables = Environment::new();
+            let lookup = |name: &str| outer.get(name).cloned().or(service[field][name].scalar());
+            for file in service[files].items() {
+                let path = file.get("path").unwrap_or(file).text();
+                let text = match file["required"].value {
+                    Value::Flag(false) => self.text(path, &file.place)?.unwrap_or_default(),
+                    _ => self.required_text(path, &file.place)?,
+                };
+                match file["format"].text() {
+                    "raw" => dotenv::parse_raw(&text, &lookup, &mut variables),
+                    _ => dotenv::parse(path, &text, &lookup, &mut variables)?,
+                }
+            }
+            for (name, value) in variables {
+                let value = service[files].with(value);
+                self.budget.spend(value.weight(), &value.place)?;
+                service.entry(field).map_mut().entry(name).or_insert(value);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn normal_name(text: &str) -> String {
+    let mut name = text.to_lowercase();
+    name.retain(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
+    name.trim_start_matches(['-', '_']).to_owned()
+}
+
+const NAME_VARIABLE: &str = "COMPOSE_PROJECT_NAME";
+const CHAIN_MAX: usize = 64;

@@ -1,0 +1,170 @@
+//! A resolved project.
+//!
+//! Owns: which services count, and their order. Does not know: files.
+//! Invariant: each reference of an enabled service leads somewhere, and dependencies have no cycle.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::error::suggestion;
+use crate::fields::{self, Effect, PROJECT, RESOURCES};
+use crate::{Environment, Error, Node, Options, Place, render};
+
+#[derive(Clone, Debug)]
+pub struct Project {
+    pub name: String,
+    pub dir: String,
+    pub files: Vec<String>,
+    /// The caller's variables, and those of env files.
+    pub environment: Environment,
+    /// `services`, `networks` and so on, in their long forms.
+    pub root: Node,
+    /// Services that a profile or a selection leaves out.
+    pub disabled: Node,
+    pub warnings: Vec<String>,
+}
+
+/// The kind of objects that a project becomes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    Containers,
+    Stack,
+}
+
+impl Project {
+    pub fn services(&self) -> impl Iterator<Item = (&str, &Node)> {
+        self.root["services"].entries()
+    }
+
+    /// # Errors
+    /// There is no such service among the enabled ones.
+    pub fn service(&self, name: &str) -> Result<&Node, Error> {
+        self.root["services"].get(name).ok_or_else(|| {
+            let hint = suggestion(name, self.root["services"].keys());
+            Place::default().error(format!("no such service: {name}{hint}"))
+        })
+    }
+
+    /// The model as `docker compose config --format json` has it, before it doubles each `$`.
+    #[must_use]
+    pub fn to_json(&self) -> serde_json::Value {
+        render::project(&self.root)
+    }
+
+    pub(crate) fn apply_profiles(&mut self, options: &Options) {
+        let variable =
+            self.environment.get("COMPOSE_PROFILES").filter(|_| options.profiles.is_empty());
+        let named = options.services.iter().map(|name| &self.root["services"][name]["profiles"]);
+        let active: BTreeSet<&str> = (options.profiles.iter().map(String::as_str))
+            .chain(variable.into_iter().flat_map(|list| list.split(',')).map(str::trim))
+            .chain(named.flat_map(Node::texts))
+            .collect();
+        let is_enabled = |profiles: &Node| {
+            !profiles.is_set() || profiles.texts().chain(["*"]).any(|name| active.contains(name))
+        };
+        let enabled = self.services().filter(|(_, service)| is_enabled(&service["profiles"]));
+        self.disable_others(&enabled.map(|(name, _)| name.to_owned()).collect());
+    }
+
+    fn disable_others(&mut self, names: &BTreeSet<String>) {
+        let services = self.root.entry("services").map_mut();
+        self.disabled.map_mut().extend(services.extract_if(.., |name, _| !names.contains(name)));
+    }
+
+    /// These services, and all that they depend on.
+    ///
+    /// # Errors
+    /// A name is no service's.
+    pub fn with_dependencies(&self, names: &[String]) -> Result<BTreeSet<String>, Error> {
+        let (mut all, mut open) = (BTreeSet::new(), names.to_vec());
+        while let Some(name) = open.pop() {
+            let service = self.service(&name)?;
+            if all.insert(name) {
+                open.extend(self.dependencies(service).map(str::to_owned));
+            }
+        }
+        Ok(all)
+    }
+
+    /// Disables all other services, and forgets dependencies on them.
+    pub fn select(&mut self, names: &BTreeSet<String>) {
+        self.disable_others(names);
+        for service in self.root.entry("services").children_mut() {
+            service.entry("depends_on").map_mut().retain(|name, _| names.contains(name));
+        }
+    }
+
+    /// Removes networks, volumes, secrets and configs that no enabled service uses.
+    pub fn drop_unused(&mut self) {
+        let used = self.services().flat_map(|(_, service)| references(service));
+        let used: BTreeSet<_> = used.map(|(kind, name, _)| (kind, name.to_owned())).collect();
+        for kind in RESOURCES {
+            self.root.entry(kind).map_mut().retain(|name, _| used.contains(&(kind, name.clone())));
+        }
+    }
+
+    /// The enabled services that this one depends on.
+    pub fn dependencies<'a>(&'a self, service: &'a Node) -> impl Iterator<Item = &'a str> {
+        service["depends_on"].keys().filter(|name| self.root["services"][name].is_given())
+    }
+
+    /// The services, each after those that it depends on.
+    ///
+    /// # Errors
+    /// Dependencies form a cycle. A project that was loaded has none.
+    pub fn start_order(&self) -> Result<Vec<&str>, Error> {
+        let services = &self.root["services"];
+        let (mut order, mut is_done) = (Vec::new(), BTreeMap::new());
+        // A walk in depth with a stack of its own: a chain may be as long as the file.
+        let mut open: Vec<(&str, bool)> = services.keys().map(|name| (name, false)).collect();
+        open.reverse();
+        while let Some((name, returns)) = open.pop() {
+            match is_done.get(name) {
+                Some(true) => {}
+                Some(false) if returns => {
+                    is_done.insert(name, true);
+                    order.push(name);
+                }
+                Some(false) => {
+                    let path = open.iter().filter(|(_, returns)| *returns).map(|(name, _)| *name);
+                    let cycle: Vec<&str> = path.skip_while(|other| *other != name).collect();
+                    let text =
+                        format!("dependency cycle detected: {} -> {name}", cycle.join(" -> "));
+                    return Err(services[name]["depends_on"].error(text));
+                }
+                None => {
+                    is_done.insert(name, false);
+                    open.push((name, true));
+                    open.extend(self.dependencies(&services[name]).map(|other| (other, false)));
+                }
+            }
+        }
+        Ok(order)
+    }
+
+    /// Each field that the target cannot honour, with its place and the way around it.
+    #[must_use]
+    pub fn refusals(&self, target: Target) -> Vec<Error> {
+        let mut all = Vec::new();
+        fields::visit(&self.root, &PROJECT, "", &mut |path, field, parent| {
+            if let Effect::Refused(advice) = field.effect(target)
+                && parent[field.name].is_set()
+            {
+                all.push(parent[field.name].error(format!("{path}: {advice}")));
+            }
+        });
+        all
+    }
+}
+
+/// Kind, name and place of each top-level resource that a service names.
+pub(crate) fn references(service: &Node) -> impl Iterator<Item = (&'static str, &str, &Node)> {
+    let volumes = service["volumes"].items().iter();
+    let volumes = volumes.filter(|one| one["type"].text() == "volume" && one["source"].is_set());
+    let secrets = service["secrets"].items().iter().chain(service["build"]["secrets"].items());
+    let mounted = (volumes.map(|one| ("volumes", one)))
+        .chain(secrets.map(|one| ("secrets", one)))
+        .chain(service["configs"].items().iter().map(|one| ("configs", one)));
+    let named = |kind| service[kind].entries().map(move |(name, at)| (kind, name, at));
+    let named = ["networks", "models"].into_iter().flat_map(named);
+    named.chain(mounted.map(|(kind, one)| (kind, one["source"].text(), one)))
+}

@@ -1,0 +1,269 @@
+//! Short forms, such as `8080:80`, written out.
+//!
+//! Owns: their grammars. Does not know: which field has which.
+//! Invariant: a value that is in its long form already is left as it is.
+
+use std::net::IpAddr;
+
+use crate::{Error, Node, Value};
+
+type Outcome = Result<(), Error>;
+
+fn list_of(node: &Node, words: impl IntoIterator<Item = String>) -> Value {
+    Value::List(words.into_iter().map(|word| node.with(word)).collect())
+}
+
+/// A line becomes its words.
+pub(crate) fn command(node: &mut Node) -> Outcome {
+    if let Value::Text(line) = &node.value {
+        node.value = list_of(node, split_words(line).map_err(|why| node.error(why))?);
+    }
+    Ok(())
+}
+
+/// Splits a line as Compose does: by a shell's quotes, up to the first operator such as `&&`.
+///
+/// # Errors
+/// A quote is not closed.
+pub fn split_words(line: &str) -> Result<Vec<String>, &'static str> {
+    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
+    let (mut chars, mut substitution) = (line.chars(), None);
+    while let Some(next) = chars.next() {
+        let is_bare = quote.is_none() && substitution.is_none();
+        let letter = match next {
+            '\\' if quote != Some('\'') => match chars.next().ok_or("the line ends with a \\")? {
+                'n' => Some('\n'),
+                't' => Some('\t'),
+                other => Some(other),
+            },
+            '"' | '\'' if substitution != Some(')') && quote.is_none_or(|open| open == next) => {
+                quote = quote.xor(Some(next));
+                None
+            }
+            ' ' | '\t' | '\r' | '\n' if is_bare => {
+                words.extend(word.take());
+                continue;
+            }
+            ';' | '&' | '|' | '<' | '>' if is_bare => {
+                word.take_if(|word| next == '>' && word.starts_with(|c: char| c.is_ascii_digit()));
+                break;
+            }
+            '(' if is_bare && !word.as_ref().is_some_and(|word| word.ends_with('$')) => {
+                return Err("no shell reads this line: put the ( in quotes");
+            }
+            '(' | '`' if is_bare => {
+                substitution = Some(if next == '(' { ')' } else { '`' });
+                Some(next)
+            }
+            _ => {
+                substitution.take_if(|end| *end == next && quote.is_none());
+                Some(next)
+            }
+        };
+        word.get_or_insert_default().extend(letter);
+    }
+    words.extend(word);
+    if quote.or(substitution).is_some() { Err("a quote is not closed") } else { Ok(words) }
+}
+
+pub(crate) fn health_test(node: &mut Node) -> Outcome {
+    if let Value::Text(line) = &node.value {
+        node.value = list_of(node, ["CMD-SHELL".to_owned(), line.clone()]);
+    }
+    Ok(())
+}
+
+/// One value stands for a list of it.
+pub(crate) fn one_or_more(node: &mut Node) -> Outcome {
+    if node.scalar().is_some() {
+        node.value = Value::List(vec![node.with(node.value.clone())]);
+    }
+    Ok(())
+}
+
+/// A list becomes a map; `entry` makes the key and value of an item's text.
+fn keyed(node: &mut Node, entry: impl Fn(&Node, &str) -> (String, Node)) -> Outcome {
+    let Value::List(items) = &node.value else { return Ok(()) };
+    let entries = items.iter().filter(|item| item.tag.is_none()).map(|item| {
+        let text = item.scalar().ok_or_else(|| item.error("this item must be a text: quote it"))?;
+        Ok(entry(item, &text))
+    });
+    node.value = Value::Map(entries.collect::<Result<_, Error>>()?);
+    Ok(())
+}
+
+/// `[A=1, B]`, and lists of names.
+pub(crate) fn pairs(node: &mut Node) -> Outcome {
+    keyed(node, |item, text| match text.split_once('=') {
+        Some((key, value)) => (key.to_owned(), item.with(value)),
+        None => (text.to_owned(), item.with(Value::Null)),
+    })
+}
+
+/// Pairs in which a key alone has the empty value.
+pub(crate) fn labels(node: &mut Node) -> Outcome {
+    pairs(node)?;
+    node.children_mut().filter(|one| !one.is_given()).for_each(|one| one.value = "".into());
+    Ok(())
+}
+
+pub(crate) fn depends_on(node: &mut Node) -> Outcome {
+    keyed(node, |item, name| (name.to_owned(), dependency(item)))
+}
+
+pub(crate) fn dependency(at: &Node) -> Node {
+    let mut long = at.with(Value::Null);
+    long.set("condition", "service_started");
+    long.set("required", true);
+    long
+}
+
+/// `{a: 1, b: [2, 3], c: null}` becomes `[a=1, b=2, b=3, c]`.
+pub(crate) fn assignments(node: &mut Node) -> Outcome {
+    let Value::Map(map) = &mut node.value else { return Ok(()) };
+    let mut all = Vec::new();
+    for (key, values) in map {
+        one_or_more(values)?;
+        all.extend((!values.is_set()).then(|| values.with(key.as_str())));
+        all.extend(values.texts().map(|value| values.with(format!("{key}={value}"))));
+    }
+    node.value = Value::List(all);
+    Ok(())
+}
+
+pub(crate) fn host(node: &mut Node) -> Outcome {
+    let pair = node.text().split_once('=').or_else(|| node.text().split_once(':'));
+    let pair = pair.filter(|(name, _)| !name.is_empty() && !name.contains(':'));
+    let (name, address) = pair.ok_or_else(|| node.error("write NAME=ADDRESS"))?;
+    node.value = format!("{name}={}", address.trim_matches(['[', ']'])).into();
+    Ok(())
+}
+
+pub(crate) fn device(node: &mut Node) -> Outcome {
+    let Some(text) = node.scalar() else { return Ok(()) };
+    let (source, target, permissions) = match text.split(':').collect::<Vec<_>>()[..] {
+        [source] => (source, source, "rwm"),
+        [source, target] => (source, target, "rwm"),
+        [source, target, permissions] => (source, target, permissions),
+        _ => return Err(node.error("write SOURCE[:TARGET[:PERMISSIONS]], or the long form")),
+    };
+    node.set("source", source);
+    node.set("target", if target.is_empty() { source } else { target });
+    node.set("permissions", permissions);
+    Ok(())
+}
+
+pub(crate) fn gpus(node: &mut Node) -> Outcome {
+    if node.text() == "all" {
+        node.value = Value::List(vec![node.with(Value::Map([].into()))]);
+    }
+    Ok(())
+}
+
+pub(crate) fn device_request(node: &mut Node) -> Outcome {
+    let is_open = !node["count"].is_given() && !node["device_ids"].is_given();
+    if matches!(node.value, Value::Map(_)) && (is_open || node["count"].text() == "all") {
+        node.set("count", Value::Int(-1));
+    }
+    if node["count"].is_given() && node["device_ids"].is_given() {
+        return Err(node.error("write either `count` or `device_ids`"));
+    }
+    Ok(())
+}
+
+/// `external: {name: x}` is the older form of `name: x` with `external: true`.
+pub(crate) fn resource(node: &mut Node) -> Outcome {
+    if let Value::Map(external) = node["external"].value.clone() {
+        node.fill("name", external.get("name").cloned().unwrap_or_default().value);
+        node.set("external", true);
+    }
+    Ok(())
+}
+
+/// `[SOURCE:]TARGET[:OPTIONS]`.
+pub(crate) fn volume(node: &mut Node) -> Outcome {
+    let Some(text) = node.scalar() else { return Ok(()) };
+    // A single letter before a colon is a drive of Windows.
+    let drive = matches!(text.as_bytes(), [letter, b':', ..] if letter.is_ascii_alphabetic());
+    let (drive, rest) = text.split_at(if drive { 2 } else { 0 });
+    let (source, target, options) = match rest.split(':').collect::<Vec<_>>()[..] {
+        [target] if !target.is_empty() => (String::new(), text.as_str(), ""),
+        [source, target, ref options @ ..]
+            if options.len() < 2 && rest.split(':').all(|part| !part.is_empty()) =>
+        {
+            (format!("{drive}{source}"), target, options.first().copied().unwrap_or_default())
+        }
+        _ => return Err(node.error(format!("`{text}`: write [SOURCE:]TARGET[:OPTIONS]"))),
+    };
+    let is_path = source.starts_with(['.', '/', '~', '\\']) || source.contains(':');
+    let kind = if is_path { "bind" } else { "volume" };
+    node.set("type", kind);
+    node.set("source", source);
+    node.set("target", target);
+    node.entry(kind).map_mut();
+    for option in options.split(',') {
+        match option {
+            "ro" | "rw" => node.set("read_only", option == "ro"),
+            "nocopy" => node.entry("volume").set("nocopy", true),
+            "z" | "Z" => node.entry("bind").set("selinux", option),
+            "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" => {
+                node.entry("bind").set("propagation", option);
+            }
+            // Compose passes over the rest, such as `cached` of desktop systems.
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn ports(node: &mut Node) -> Outcome {
+    let Value::List(items) = &mut node.value else { return Ok(()) };
+    for item in std::mem::take(items) {
+        let Some(text) = item.scalar().filter(|_| item.tag.is_none()) else {
+            items.push(item);
+            continue;
+        };
+        let wrong = || format!("`{text}`: write [[ADDRESS:]PUBLISHED:]TARGET[/tcp|udp|sctp]");
+        items.extend(port(&item, &text).ok_or_else(|| item.error(wrong()))?);
+        if items.len() > PORTS_MAX {
+            return Err(item.error(format!("a service has at most {PORTS_MAX} ports")));
+        }
+    }
+    for item in items.iter_mut().filter(|item| matches!(item.value, Value::Map(_))) {
+        item.fill("mode", "ingress");
+        item.fill("protocol", "tcp");
+    }
+    Ok(())
+}
+
+fn port(at: &Node, text: &str) -> Option<Vec<Node>> {
+    let range = |text: &str| {
+        let (first, last) = text.split_once('-').unwrap_or((text, text));
+        Some(first.parse::<u16>().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
+    };
+    let (text, protocol) = text.split_once('/').unwrap_or((text, ""));
+    let protocol = types::PortProtocol::from_name(&protocol.to_lowercase())?;
+    let mut parts = text.rsplitn(3, ':');
+    let (targets, published) = (range(parts.next()?)?, parts.next().unwrap_or_default());
+    let address = parts.next().unwrap_or_default().trim_matches(['[', ']']);
+    let hosts = if published.is_empty() { None } else { Some(range(published)?) };
+    let fits = targets.len() == 1 || hosts.as_ref().is_none_or(|all| all.len() == targets.len());
+    if !fits || (!address.is_empty() && address.parse::<IpAddr>().is_err()) {
+        return None;
+    }
+    let mut hosts = hosts.filter(|all| all.len() == targets.len()).into_iter().flatten();
+    let long = |target: u16| {
+        let mut long = at.with(Value::Null);
+        long.set("target", Value::Int(target.into()));
+        long.set("published", hosts.next().map_or_else(|| published.into(), |one| one.to_string()));
+        long.set("host_ip", address);
+        long.set("protocol", protocol.name());
+        long
+    };
+    let mut all: Vec<Node> = targets.map(long).collect();
+    // Compose sorts a range as texts, and the order is part of the hash.
+    all.sort_by_cached_key(|long| long["target"].scalar());
+    Some(all)
+}
+
+const PORTS_MAX: usize = 65_535;

@@ -1,0 +1,149 @@
+//! From YAML to a tree.
+//!
+//! Owns: anchors, merge keys, tags, and the types of plain scalars as Go's parser sees them.
+//! Does not know: fields. Invariant: depth and size have a bound, whatever aliases do.
+
+use std::collections::BTreeMap;
+
+use granit_parser::{Event, Parser, ScalarStyle};
+
+use crate::node::{Budget, Tag};
+use crate::{Error, Node, Place, Value};
+
+/// A list or map whose end has not come yet. A map's keys and values take turns in `items`.
+struct Open {
+    node: Node,
+    anchor: usize,
+    items: Vec<Node>,
+}
+
+/// The documents of a file.
+pub(crate) fn parse(path: &str, text: &str, budget: &mut Budget) -> Result<Vec<Node>, Error> {
+    let file = Place::of_file(path);
+    let at = |line, column: usize| Place { line, column: column + 1, ..file.clone() };
+    let (mut documents, mut open) = (Vec::new(), Vec::<Open>::new());
+    let mut anchors = BTreeMap::<usize, Node>::new();
+    for event in Parser::new_from_str(text) {
+        let (event, span) = event
+            .map_err(|error| at(error.marker().line(), error.marker().col()).error(error.info()))?;
+        let place = at(span.start.line(), span.start.col());
+        let is_map = matches!(event, Event::MappingStart { .. });
+        let (node, anchor) = match event {
+            Event::Scalar { value, style, anchor_id, tag, .. } => {
+                let tag = tag.as_ref().map_or("", |tag| tag.suffix());
+                let is_key = open.last().is_some_and(Open::wants_key);
+                let is_typed = matches!(style, ScalarStyle::Plain { .. }) && tag != "str" && !is_key;
+                let value = if is_typed { plain(&value) } else { Value::from(&*value) };
+                let node = Node { value, place, tag: tag_of(tag) };
+                budget.spend(node.weight(), &node.place)?;
+                (node, anchor_id)
+            }
+            Event::SequenceStart { anchor_id, tag, .. }
+            | Event::MappingStart { anchor_id, tag, .. } => {
+                check_depth(open.len() + 1, &place)?;
+                budget.spend(size_of::<Node>(), &place)?;
+                let value = if is_map { Value::Map(BTreeMap::new()) } else { Value::Null };
+                let node = Node { value, place, tag: tag.and_then(|tag| tag_of(tag.suffix())) };
+                open.push(Open { node, anchor: anchor_id, items: Vec::new() });
+                continue;
+            }
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => match open.pop() {
+                Some(last) => last.close()?,
+                None => continue,
+            },
+            Event::Alias { anchor_id, .. } => {
+                let node = anchors.get(&anchor_id);
+                let node = node.ok_or_else(|| place.error("an anchor cannot contain itself"))?;
+                check_depth(open.len() + node.depth(), &place)?;
+                budget.spend(node.weight(), &place)?;
+                (node.clone(), 0)
+            }
+            _ => continue,
+        };
+        if anchor != 0 {
+            budget.spend(node.weight(), &node.place)?;
+            anchors.insert(anchor, node.clone());
+        }
+        open.last_mut().map_or(&mut documents, |last| &mut last.items).push(node);
+    }
+    Ok(documents)
+}
+
+impl Open {
+    fn wants_key(&self) -> bool {
+        self.node.is_given() && self.items.len().is_multiple_of(2)
+    }
+
+    fn close(self) -> Result<(Node, usize), Error> {
+        let Self { mut node, anchor, items } = self;
+        let Value::Map(map) = &mut node.value else {
+            return Ok((Node { value: Value::List(items), ..node }, anchor));
+        };
+        let (mut items, mut merged) = (items.into_iter(), Vec::new());
+        while let (Some(key), Some(value)) = (items.next(), items.next()) {
+            let name = key.scalar().ok_or_else(|| key.error("a key must be a word"))?;
+            let value = Node { place: key.place.clone(), ..value };
+            if name == "<<" {
+                merged.extend(if let Value::List(all) = value.value { all } else { vec![value] });
+            } else if let Some(first) = map.insert(name.clone(), value) {
+                let line = first.place.line;
+                return Err(key.error(format!("`{name}` stands twice: first in line {line}")));
+            }
+        }
+        for source in merged {
+            let Value::Map(source) = source.value else {
+                return Err(source.error("`<<` takes a mapping, or a list of mappings"));
+            };
+            for (key, value) in source {
+                map.entry(key).or_insert(value);
+            }
+        }
+        Ok((node, anchor))
+    }
+}
+
+fn check_depth(depth: usize, place: &Place) -> Result<(), Error> {
+    match depth {
+        ..=DEPTH_MAX => Ok(()),
+        _ => Err(place.error(format!("values are nested more than {DEPTH_MAX} deep"))),
+    }
+}
+
+fn tag_of(name: &str) -> Option<Tag> {
+    match name {
+        "reset" => Some(Tag::Reset),
+        "override" => Some(Tag::Override),
+        _ => None,
+    }
+}
+
+fn plain(text: &str) -> Value {
+    match text {
+        "" | "~" | "null" | "Null" | "NULL" => Value::Null,
+        "true" | "True" | "TRUE" => Value::Flag(true),
+        "false" | "False" | "FALSE" => Value::Flag(false),
+        _ => number(text).unwrap_or_else(|| text.into()),
+    }
+}
+
+/// A leading zero means octal, as in YAML 1.1.
+fn number(text: &str) -> Option<Value> {
+    let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
+    if !unsigned.starts_with(|first: char| first.is_ascii_digit() || first == '.') {
+        return None;
+    }
+    let sign = if text.starts_with('-') { -1 } else { 1 };
+    let digits = unsigned.replace('_', "").to_ascii_lowercase();
+    let radixes = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8)].into_iter();
+    let mut radixes = radixes.filter_map(|(mark, radix)| Some((digits.strip_prefix(mark)?, radix)));
+    let (rest, radix) = radixes.find(|_| digits != "0").unwrap_or((&digits, 10));
+    match u64::from_str_radix(rest, radix).ok().filter(|_| !rest.starts_with('+')) {
+        Some(whole) => Some(Value::Int(sign * i64::try_from(whole).ok()?)),
+        None => {
+            let number = digits.parse::<f64>().ok().filter(|number| number.is_finite())?;
+            Some(Value::Float(sign as f64 * number))
+        }
+    }
+}
+
+const DEPTH_MAX: usize = 100;

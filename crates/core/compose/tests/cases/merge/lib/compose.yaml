@@ -1,0 +1,2 @@
+services:
+  cache: {image: "cache:$TAG", build: {}, environment: [TAG], volumes: ["./d:/d"]}

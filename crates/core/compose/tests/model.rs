@@ -1,0 +1,277 @@
+//! The resolved model against answers of `docker compose config` 5.5.1.
+//!
+//! With `COMPOSE_BIN=PROGRAM` that program is asked too, and `SHOAL_RECORD=1` stores its answers.
+//! `COMPOSE_FILES=FOLDER` names public files with recorded answers.
+
+// The core reads no files, but its tests do.
+#![allow(clippy::disallowed_methods, clippy::unwrap_used)]
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use compose::fields::{Form, PROJECT};
+use compose::{Error, Options, Project, path};
+use serde_json::{Value, json};
+
+const CASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cases");
+
+fn options(files: &[&str], name: &str) -> Options {
+    Options {
+        files: files.iter().map(|file| (*file).to_owned()).collect(),
+        name: name.to_owned(),
+        environment: [("HOME".into(), "/root".into()), ("KEY".into(), "v".into())].into(),
+        ..Options::default()
+    }
+}
+
+fn load(options: &Options, save: fn(Vec<u8>) -> Vec<u8>) -> Result<Project, Error> {
+    let mut project = compose::load(options, &|path| Ok(std::fs::read(path).ok().map(save)))?;
+    project.drop_unused();
+    Ok(project)
+}
+
+/// As the recordings have it.
+fn portable(text: &str, options: &Options) -> Value {
+    let mut text = text.replace(&path::parent(&options.files[0]), "/project");
+    if let Some((folder, _)) = options.files[0].split_once("/compose-go/") {
+        text = text.replace(&format!("{folder}/compose-go"), "/files");
+    }
+    serde_json::from_str(&text).unwrap()
+}
+
+fn ours(options: &Options, save: fn(Vec<u8>) -> Vec<u8>) -> Result<Value, Error> {
+    Ok(portable(&load(options, save)?.to_json().to_string().replace('$', "$$"), options))
+}
+
+fn ask(program: &str, options: &Options, args: &[&str]) -> Result<String, String> {
+    let mut command = Command::new(program);
+    command.env_clear().envs(&options.environment).args(["-p", &options.name]);
+    command.args(options.files.iter().flat_map(|file| ["-f", file])).arg("config").args(args);
+    let output = command.output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+fn differences(path: &str, ours: &Value, theirs: &Value) -> Vec<String> {
+    let (Some(a), Some(b)) = (ours.as_object(), theirs.as_object()) else {
+        return Vec::from_iter((ours != theirs).then(|| format!("{path}: {ours}, not {theirs}")));
+    };
+    let (keys, absent): (BTreeSet<&String>, _) = (a.keys().chain(b.keys()).collect(), json!("-"));
+    let below = |key| {
+        let (a, b) = (a.get(key).unwrap_or(&absent), b.get(key).unwrap_or(&absent));
+        differences(&format!("{path}.{key}"), a, b)
+    };
+    keys.into_iter().flat_map(below).collect()
+}
+
+fn own_cases() -> Vec<Options> {
+    let case = |entry: std::io::Result<std::fs::DirEntry>| {
+        let dir = entry.unwrap().path();
+        let files = ["compose.yaml", "compose.override.yaml"].map(|name| dir.join(name));
+        let files = files.iter().filter(|file| file.exists()).map(|file| file.to_str().unwrap());
+        options(&files.collect::<Vec<_>>(), "")
+    };
+    std::fs::read_dir(CASES).unwrap().map(case).collect()
+}
+
+fn read_json(path: impl AsRef<Path>) -> Option<Value> {
+    Some(serde_json::from_slice(&std::fs::read(path).ok()?).unwrap())
+}
+
+#[test]
+fn own_files_resolve_as_recorded() {
+    for case in own_cases() {
+        let file = format!("{}.resolved.json", case.files[0]);
+        if let (Ok(program), Ok(_)) = (std::env::var("COMPOSE_BIN"), std::env::var("SHOAL_RECORD"))
+        {
+            let answer = portable(&ask(&program, &case, &["--format", "json"]).unwrap(), &case);
+            std::fs::write(&file, format!("{answer:#}\n")).unwrap();
+        }
+        let (ours, theirs) = (ours(&case, |bytes| bytes).unwrap(), read_json(&file).unwrap());
+        assert_eq!(differences(&file, &ours, &theirs), [""; 0]);
+        for kind in ["services", "networks", "volumes"] {
+            assert_eq!(ours[kind].to_string(), theirs[kind].to_string(), "the order of fields");
+        }
+    }
+}
+
+#[test]
+fn files_read_the_same_however_they_were_saved() {
+    fn windows(bytes: Vec<u8>) -> String {
+        format!("\u{feff}\n{}\n", String::from_utf8(bytes).unwrap()).replace('\n', "\r\n")
+    }
+    for case in own_cases() {
+        let clean = ours(&case, |bytes| bytes);
+        assert_eq!(ours(&case, |bytes| windows(bytes).into_bytes()), clean);
+        let wide = |bytes| windows(bytes).encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(ours(&case, wide), clean);
+    }
+}
+
+fn names_of(form: &Form) -> BTreeSet<&'static str> {
+    let all = form.fields().iter();
+    all.flat_map(|field| names_of(&field.form).into_iter().chain([field.name])).collect()
+}
+
+#[test]
+fn own_files_use_every_field() {
+    let files = own_cases().into_iter().flat_map(|case| case.files);
+    let text: String = files.map(|file| std::fs::read_to_string(file).unwrap()).collect();
+    let words: BTreeSet<&str> =
+        text.split([' ', '\n', '{']).filter_map(|w| w.strip_suffix(':')).collect();
+    assert_eq!(&names_of(&PROJECT) - &words, BTreeSet::new());
+}
+
+fn public_folder() -> Option<PathBuf> {
+    let folder =
+        std::env::var_os("COMPOSE_FILES").map(|folder| std::fs::canonicalize(folder).unwrap());
+    if folder.is_none() {
+        eprintln!("public Compose files are skipped: COMPOSE_FILES is not set");
+    }
+    folder
+}
+
+/// The files that have a recorded answer or refusal.
+fn public_files(folder: &Path) -> Vec<String> {
+    let mut all = Vec::new();
+    for path in std::fs::read_dir(folder).into_iter().flatten().map(|entry| entry.unwrap().path()) {
+        let name = path.to_str().unwrap();
+        let file = name.strip_suffix(".resolved.json").or(name.strip_suffix(".refused.txt"));
+        all.extend(file.map(str::to_owned).into_iter().chain(public_files(&path)));
+    }
+    all.sort();
+    all
+}
+
+#[test]
+fn public_files_resolve_as_recorded() {
+    let Some(folder) = public_folder() else { return };
+    let (files, mut wrong) = (public_files(&folder), Vec::new());
+    for file in &files {
+        let ours = ours(&options(&[file], "project"), |bytes| bytes);
+        match (ours, read_json(format!("{file}.resolved.json"))) {
+            (Ok(ours), Some(theirs)) => wrong.extend(differences(file, &ours, &theirs)),
+            (Err(_), None) => {}
+            (ours, _) => wrong.push(format!("{file}: {ours:?}")),
+        }
+    }
+    assert!(!files.is_empty() && wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn each_field_of_the_schema_has_a_row() {
+    fn check(whole: &Value, schema: &Value, form: &Form, path: &str) {
+        let named = schema["$ref"].as_str().and_then(|name| whole.pointer(&name[1..]));
+        let choices = schema["oneOf"].as_array().into_iter().flatten();
+        let values =
+            schema["patternProperties"].as_object().into_iter().flat_map(|all| all.values());
+        for inner in named.into_iter().chain(schema.get("items")).chain(choices).chain(values) {
+            check(whole, inner, form, path);
+        }
+        for (name, inner) in schema["properties"].as_object().into_iter().flatten() {
+            let path = format!("{path}.{name}");
+            // The older notation is a short form.
+            if !path.ends_with("external.name") {
+                check(whole, inner, &form.field(name).expect(&path).form, &path);
+            }
+        }
+    }
+    let Some(folder) = public_folder() else { return };
+    let schema = read_json(folder.join("compose-spec.json")).unwrap();
+    check(&schema, &schema, &PROJECT, "");
+}
+
+#[test]
+fn random_pairs_merge_and_hash_as_the_plugin_does() {
+    let (Ok(program), Some(folder)) = (std::env::var("COMPOSE_BIN"), public_folder()) else {
+        return;
+    };
+    let files = [public_files(&folder), public_files(CASES.as_ref())].concat();
+    let (mut random, mut wrong, mut merged) = (base::IdSource::new(1), Vec::new(), 0);
+    while merged < 200 {
+        let pair = [(); 2].map(|()| files[random.below(files.len() as u64) as usize].as_str());
+        let (case, name) = (options(&pair, "project"), format!("{pair:?}"));
+        match (ours(&case, |bytes| bytes), ask(&program, &case, &["--format", "json"])) {
+            (Ok(ours), Ok(theirs)) => {
+                merged += 1;
+                wrong.extend(differences(&name, &ours, &portable(&theirs, &case)));
+                let hashes = ask(&program, &case, &["--hash", "*"]).unwrap();
+                for (service, node) in load(&case, |bytes| bytes).unwrap().services() {
+                    let line = format!("{service} {}", compose::hash("services", node));
+                    wrong.extend((!hashes.contains(&line)).then(|| format!("{name}: {line}")));
+                }
+            }
+            (Err(_), Err(_)) => {}
+            (ours, theirs) => {
+                wrong.push(format!("{name}: {:?}, not {:?}", ours.err(), theirs.err()))
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+fn of_text(text: &[u8]) -> Result<Project, Error> {
+    compose::load(&options(&["/p/c.yml"], "shop"), &|path| {
+        Ok((path == "/p/c.yml").then(|| text.into()))
+    })
+}
+
+#[test]
+fn hashes_are_those_of_compose() {
+    let text = b"services: {a: {image: a, command: [a&b]}}\nnetworks: {front: }\nvolumes: {data: }";
+    let root = of_text(text).unwrap().root;
+    let hash = |kind: &str, name: &str| compose::hash(kind, &root[kind][name])[..12].to_owned();
+    assert_eq!(hash("services", "a"), "5e86278f42f7");
+    assert_eq!(hash("networks", "front"), "8a0c8486499b");
+    assert_eq!(hash("volumes", "data"), "4e9994dd3f18");
+}
+
+#[test]
+fn errors_name_the_place_and_the_nearest_word() {
+    for (line, message) in [
+        ("prots: [80]", "4:5: unknown field services.web.prots; did you mean `ports`?"),
+        ("ports: [80, 8o]", "4:17: services.web.ports: `8o`: write"),
+        ("shm_size: big", "4:5: services.web.shm_size must be a size"),
+        ("image: b", "4:5: `image` stands twice: first in line 3"),
+        ("user: ${WHO:?say who}", "4:5: required variable WHO is missing a value: say who"),
+        (
+            "depends_on: [wbe]",
+            "4:18: service web: `wbe` is not among the top-level `services`; did",
+        ),
+        ("depends_on: [web]", "4:5: dependency cycle detected: web -> web"),
+        ("extends: web", "4:5: cycle detected"),
+        ("env_file: no.env", "4:5: no such file: /p/no.env"),
+        ("volumes: [{target: /a}]", "4:15: services.web.volumes.type is missing"),
+        ("x-a: &a [*a]", "4:14: an anchor cannot contain itself"),
+    ] {
+        let text = format!("services:\n  web:\n    image: a\n    {line}\n");
+        let error = of_text(text.as_bytes()).unwrap_err().to_string();
+        assert!(error.starts_with(&format!("/p/c.yml:{message}")), "{error}");
+    }
+}
+
+#[test]
+fn a_short_file_cannot_grow_without_end() {
+    let level = |n: usize| format!("x-{n}: &a{n} [*a{0}, *a{0}]\n", n - 1);
+    let bomb =
+        format!("x-0: &a0 {}\n{}", "x".repeat(9_999), (1..60).map(level).collect::<String>());
+    assert!(of_text(bomb.as_bytes()).unwrap_err().message.contains("64 MiB"));
+    assert!(of_text("- ".repeat(9_999).as_bytes()).unwrap_err().message.contains("nested"));
+}
+
+#[test]
+fn bent_files_are_read_or_refused_with_their_file() {
+    let clean = std::fs::read(format!("{CASES}/short-forms/compose.yaml")).unwrap();
+    let (mut random, marks) = (base::IdSource::new(2), b"${}[]:,-'\"\\&*!~0 \n=/");
+    for _ in 0..500 {
+        let mut text = clean.clone();
+        for _ in 0..2 {
+            text[random.below(clean.len() as u64) as usize] = marks[random.below(20) as usize];
+        }
+        match of_text(&text) {
+            Ok(project) => assert!(project.to_json()["services"].is_object()),
+            Err(error) => assert!(error.place.file.is_some(), "{error}"),
+        }
+    }
+}
