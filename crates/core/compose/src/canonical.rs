@@ -100,7 +100,7 @@ impl Folders<'_> {
 
     fn absolute(self, text: &str) -> String {
         let is_of_windows = text.starts_with("\\\\")
-            || matches!(text.as_bytes(), [drive, b':', b'/' | b'\\', ..] if drive.is_ascii_alphabetic());
+            || matches!(text.as_bytes(), [b'A'..=b'Z' | b'a'..=b'z', b':', b'/' | b'\\', ..]);
         match text.strip_prefix('~') {
             _ if text.is_empty() || is_of_windows => text.to_owned(),
             Some(rest) if !self.home.is_empty() => path::clean(&format!("{}/{rest}", self.home)),

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use crate::interpolate::{Lookup, expand};
 use crate::node::Budget;
-use crate::{Environment, Error, Place};
+use crate::{Environment, Error, Location};
 
 /// Adds the variables of a file to `variables`.
 ///
@@ -21,7 +21,7 @@ pub fn parse(
 ) -> Result<(), Error> {
     let (text, mut budget) = (text.replace("\r\n", "\n"), Budget::new());
     let (mut rest, mut place) =
-        (text.as_str(), Place { line: 1, column: 1, ..Place::of_file(path) });
+        (text.as_str(), Location { line: 1, column: 1, ..Location::of_file(path) });
     while !rest.is_empty() {
         let lookup = |name: &str| outer(name).or_else(|| variables.get(name).cloned());
         let (pair, after) = statement(rest, &lookup).map_err(|why| place.error(why))?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 /// Lines and columns count from 1; zero means the whole file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Place {
+pub struct Location {
     /// `None`: the value is a default, or comes from the command line.
     pub file: Option<Arc<str>>,
     pub line: usize,
@@ -16,11 +16,11 @@ pub struct Place {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
-    pub place: Place,
+    pub place: Location,
     pub message: String,
 }
 
-impl Place {
+impl Location {
     pub(crate) fn of_file(path: &str) -> Self {
         Self { file: Some(path.into()), line: 0, column: 0 }
     }
@@ -32,7 +32,7 @@ impl Place {
 
 impl Display for Error {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        let Self { place: Place { file, line, column }, message } = self;
+        let Self { place: Location { file, line, column }, message } = self;
         match (file, line) {
             (None, _) => f.write_str(message),
             (Some(file), 0) => write!(f, "{file}: {message}"),

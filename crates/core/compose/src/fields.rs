@@ -85,7 +85,7 @@ pub enum Effect {
     Copied(&'static str),
     /// Code translates it, or a command obeys it.
     Translated,
-    /// It is meant for the other target, and harmless for this one: one file serves both.
+    /// It has nothing to act on here, as `deploy.placement` on one host: one file serves both.
     Unused,
     /// With the reason, and the way around it.
     Refused(&'static str),

@@ -7,8 +7,10 @@
 
 mod canonical;
 mod check;
+pub mod container;
 mod defaults;
 pub mod dotenv;
+mod emit;
 mod error;
 pub mod fields;
 mod interpolate;
@@ -19,14 +21,17 @@ pub mod path;
 mod project;
 mod render;
 mod short;
+pub mod stack;
+mod translate;
 mod yaml;
 
-pub use error::{Error, Place};
-pub use load::{Options, ReadFile, load};
+pub use error::{Error, Location};
+pub use load::{Options, ReadFile, environment, load};
 pub use node::{Node, Value};
 pub use project::{Project, Target};
-pub use render::{hash, sha256};
+pub use render::hash;
 pub use short::split_words;
+pub use translate::variables;
 
 /// Variables by name.
 pub type Environment = std::collections::BTreeMap<String, String>;

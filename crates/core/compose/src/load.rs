@@ -12,7 +12,9 @@ use crate::fields::{Merge, PROJECT, SERVICE};
 use crate::interpolate::expand;
 use crate::merge::{merge, settle};
 use crate::node::Budget;
-use crate::{Environment, Error, Node, Place, Project, Value, check, defaults, dotenv, path, yaml};
+use crate::{
+    Environment, Error, Location, Node, Project, Value, check, defaults, dotenv, path, yaml,
+};
 
 /// Reads the file at an absolute path; `None` if there is none.
 pub type ReadFile<'a> = &'a dyn Fn(&str) -> Result<Option<Vec<u8>>, String>;
@@ -40,18 +42,17 @@ pub struct Options {
 /// # Errors
 /// The first fault in its files, with its place.
 pub fn load(options: &Options, read: ReadFile<'_>) -> Result<Project, Error> {
-    let nowhere = Place::default();
+    let nowhere = Location::default();
     let first = options.files.first().ok_or_else(|| nowhere.error("name a Compose file"))?;
     let dir = if options.dir.is_empty() { path::parent(first) } else { options.dir.clone() };
-    let (unset, documents, chain) = Default::default();
-    let mut loader = Loader { read, budget: Budget::new(), unset, documents, chain };
+    let mut loader = Loader::new(read);
     let mut environment = loader.environment(&options.environment, &options.env_files, &dir)?;
     let name = loader.name(options, &environment, &dir)?;
     environment.insert(NAME_VARIABLE.to_owned(), name.clone());
     let scope = Scope { dir: &dir, environment: &environment };
     let mut root = loader.files(&options.files, scope, &nowhere)?;
     if !root.entries().any(|(_, part)| part.is_given()) {
-        return Err(Place::of_file(first).error("the file is empty: begin with `services:`"));
+        return Err(Location::of_file(first).error("the file is empty: begin with `services:`"));
     }
     check::check_shape(&root)?;
     defaults::fill_project(&mut root, &name);
@@ -65,6 +66,44 @@ pub fn load(options: &Options, read: ReadFile<'_>) -> Result<Project, Error> {
     }
     check::check_project(&project)?;
     Ok(project)
+}
+
+/// The variables of env files, or of `.env` in `dir` if none is named, below those of `outer`.
+///
+/// # Errors
+/// A file is missing or wrong.
+pub fn environment(
+    outer: &Environment,
+    files: &[String],
+    dir: &str,
+    read: ReadFile<'_>,
+) -> Result<Environment, Error> {
+    Loader::new(read).environment(outer, files, dir)
+}
+
+impl Project {
+    /// Puts fields over a service as a later file in `dir` would, without replacing variables.
+    ///
+    /// # Errors
+    /// A value is wrong.
+    pub fn override_service(
+        &mut self,
+        name: &str,
+        fields: &serde_json::Value,
+        dir: &str,
+    ) -> Result<(), Error> {
+        let scope = Scope { dir, environment: &self.environment };
+        let mut over = yaml::parse("", &fields.to_string(), &mut Budget::new())?.remove(0);
+        let converted = scope.folders().convert(&mut over, &SERVICE, "");
+        converted.map_err(|error| Location::default().error(error.message))?;
+        defaults::fill_from_scope(&mut over, dir, scope.environment);
+        // A volume that the files do not have is taken by its own name.
+        for (kind, volume, _) in crate::project::references(&over) {
+            self.root.entry(kind).entry(volume).fill("name", volume);
+        }
+        merge(self.root.entry("services").entry(name), over, &SERVICE, Merge::Deep);
+        Ok(())
+    }
 }
 
 /// The folder and the variables with which a file is read.
@@ -90,20 +129,25 @@ struct Loader<'a> {
     chain: Vec<String>,
 }
 
-impl Loader<'_> {
-    fn text(&mut self, path: &str, at: &Place) -> Result<Option<String>, Error> {
+impl<'a> Loader<'a> {
+    fn new(read: ReadFile<'a>) -> Self {
+        let (unset, documents, chain) = Default::default();
+        Self { read, budget: Budget::new(), unset, documents, chain }
+    }
+
+    fn text(&mut self, path: &str, at: &Location) -> Result<Option<String>, Error> {
         let bytes =
             (self.read)(path).map_err(|why| at.error(format!("cannot read {path}: {why}")))?;
-        let (Some(bytes), file) = (bytes, Place::of_file(path)) else { return Ok(None) };
+        let (Some(bytes), file) = (bytes, Location::of_file(path)) else { return Ok(None) };
         self.budget.spend(bytes.len(), &file)?;
         base::decode_text(&bytes).map(Some).map_err(|why| file.error(format!("it {why}")))
     }
 
-    fn required_text(&mut self, path: &str, at: &Place) -> Result<String, Error> {
+    fn required_text(&mut self, path: &str, at: &Location) -> Result<String, Error> {
         self.text(path, at)?.ok_or_else(|| at.error(format!("no such file: {path}")))
     }
 
-    fn documents(&mut self, path: &str, at: &Place) -> Result<&[Node], Error> {
+    fn documents(&mut self, path: &str, at: &Location) -> Result<&[Node], Error> {
         if !self.documents.contains_key(path) {
             let text = self.required_text(path, at)?;
             self.documents.insert(path.to_owned(), yaml::parse(path, &text, &mut self.budget)?);
@@ -118,7 +162,7 @@ impl Loader<'_> {
         dir: &str,
     ) -> Result<Environment, Error> {
         let (mut all, nowhere, default) =
-            (Environment::new(), Place::default(), path::join(dir, ".env"));
+            (Environment::new(), Location::default(), path::join(dir, ".env"));
         let lookup = |name: &str| outer.get(name).cloned();
         if files.is_empty()
             && let Some(text) = self.text(&default, &nowhere)?
@@ -134,7 +178,7 @@ impl Loader<'_> {
     }
 
     fn name(&mut self, options: &Options, all: &Environment, dir: &str) -> Result<String, Error> {
-        let nowhere = Place::default();
+        let nowhere = Location::default();
         let mut of_files = Node::default();
         for file in &options.files {
             let names = self.documents(file, &nowhere)?.iter().map(|document| &document["name"]);
@@ -165,7 +209,7 @@ impl Loader<'_> {
         node.children_mut().try_for_each(|child| self.interpolate(child, environment))
     }
 
-    fn enter(&mut self, step: String, at: &Place) -> Result<(), Error> {
+    fn enter(&mut self, step: String, at: &Location) -> Result<(), Error> {
         if let Some(first) = self.chain.iter().position(|known| *known == step) {
             let cycle = self.chain[first..].join(" -> ");
             return Err(at.error(format!("cycle detected: {cycle} -> {step}")));
@@ -178,7 +222,7 @@ impl Loader<'_> {
     }
 
     /// The files of the project, or of one entry of `include`, merged.
-    fn files(&mut self, files: &[String], scope: Scope<'_>, at: &Place) -> Result<Node, Error> {
+    fn files(&mut self, files: &[String], scope: Scope<'_>, at: &Location) -> Result<Node, Error> {
         let mut root = Node::default();
         for file in files {
             self.enter(file.clone(), at)?;

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::ops::Index;
 
-use crate::{Error, Place};
+use crate::{Error, Location};
 
 #[derive(Clone, Debug, Default)]
 pub struct Node {
     pub value: Value,
     /// Of a map's value: the place of its key.
-    pub place: Place,
+    pub place: Location,
     pub(crate) tag: Option<Tag>,
 }
 
@@ -36,7 +36,7 @@ pub(crate) enum Tag {
 }
 
 static ABSENT: Node =
-    Node { value: Value::Null, place: Place { file: None, line: 0, column: 0 }, tag: None };
+    Node { value: Value::Null, place: Location { file: None, line: 0, column: 0 }, tag: None };
 
 impl Index<&str> for Node {
     type Output = Self;
@@ -204,7 +204,7 @@ impl Budget {
         Self(BUDGET_MIB << 20)
     }
 
-    pub(crate) fn spend(&mut self, bytes: usize, place: &Place) -> Result<(), Error> {
+    pub(crate) fn spend(&mut self, bytes: usize, place: &Location) -> Result<(), Error> {
         let refuse = || place.error(format!("the project expands to more than {BUDGET_MIB} MiB"));
         self.0 = self.0.checked_sub(bytes).ok_or_else(refuse)?;
         Ok(())

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::error::suggestion;
 use crate::fields::{self, Effect, PROJECT, RESOURCES};
-use crate::{Environment, Error, Node, Options, Place, render};
+use crate::{Environment, Error, Location, Node, Options, render};
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Project {
     pub name: String,
     pub dir: String,
@@ -40,8 +40,30 @@ impl Project {
     pub fn service(&self, name: &str) -> Result<&Node, Error> {
         self.root["services"].get(name).ok_or_else(|| {
             let hint = suggestion(name, self.root["services"].keys());
-            Place::default().error(format!("no such service: {name}{hint}"))
+            Location::default().error(format!("no such service: {name}{hint}"))
         })
+    }
+
+    /// The image of a service, or the name that a build gives it.
+    #[must_use]
+    pub fn image(&self, name: &str) -> String {
+        let image = self.root["services"][name]["image"].scalar();
+        image.unwrap_or_else(|| format!("{}-{name}", self.name))
+    }
+
+    /// `None`: the files do not say.
+    #[must_use]
+    pub fn replicas(&self, name: &str) -> Option<u64> {
+        let service = &self.root["services"][name];
+        let mut counts = [&service["scale"], &service["deploy"]["replicas"]].into_iter();
+        counts.find(|count| count.is_given()).map(|count| count.int().unsigned_abs())
+    }
+
+    /// `true` if another service waits for this one to complete.
+    #[must_use]
+    pub fn is_awaited(&self, name: &str) -> bool {
+        let mut conditions = self.services().map(|(_, one)| &one["depends_on"][name]["condition"]);
+        conditions.any(|condition| condition.text() == "service_completed_successfully")
     }
 
     /// The model as `docker compose config --format json` has it, before it doubles each `$`.

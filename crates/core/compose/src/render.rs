@@ -53,13 +53,7 @@ pub fn hash(kind: &str, object: &Node) -> String {
     for special in ['&', '<', '>', '\u{2028}', '\u{2029}'] {
         text = text.replace(special, &format!("\\u{:04x}", u32::from(special)));
     }
-    sha256(text.as_bytes())
-}
-
-/// In 64 hexadecimal digits.
-#[must_use]
-pub fn sha256(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn render(node: &Node, form: &Form) -> Json {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use granit_parser::{Event, Parser, ScalarStyle};
 
 use crate::node::{Budget, Tag};
-use crate::{Error, Node, Place, Value};
+use crate::{Error, Location, Node, Value};
 
 /// A list or map whose end has not come yet. A map's keys and values take turns in `items`.
 struct Open {
@@ -19,8 +19,8 @@ struct Open {
 
 /// The documents of a file.
 pub(crate) fn parse(path: &str, text: &str, budget: &mut Budget) -> Result<Vec<Node>, Error> {
-    let file = Place::of_file(path);
-    let at = |line, column: usize| Place { line, column: column + 1, ..file.clone() };
+    let file = Location::of_file(path);
+    let at = |line, column: usize| Location { line, column: column + 1, ..file.clone() };
     let (mut documents, mut open) = (Vec::new(), Vec::<Open>::new());
     let mut anchors = BTreeMap::<usize, Node>::new();
     for event in Parser::new_from_str(text) {
@@ -32,7 +32,8 @@ pub(crate) fn parse(path: &str, text: &str, budget: &mut Budget) -> Result<Vec<N
             Event::Scalar { value, style, anchor_id, tag, .. } => {
                 let tag = tag.as_ref().map_or("", |tag| tag.suffix());
                 let is_key = open.last().is_some_and(Open::wants_key);
-                let is_typed = matches!(style, ScalarStyle::Plain { .. }) && tag != "str" && !is_key;
+                let is_typed =
+                    matches!(style, ScalarStyle::Plain { .. }) && tag != "str" && !is_key;
                 let value = if is_typed { plain(&value) } else { Value::from(&*value) };
                 let node = Node { value, place, tag: tag_of(tag) };
                 budget.spend(node.weight(), &node.place)?;
@@ -102,7 +103,7 @@ impl Open {
     }
 }
 
-fn check_depth(depth: usize, place: &Place) -> Result<(), Error> {
+fn check_depth(depth: usize, place: &Location) -> Result<(), Error> {
     match depth {
         ..=DEPTH_MAX => Ok(()),
         _ => Err(place.error(format!("values are nested more than {DEPTH_MAX} deep"))),

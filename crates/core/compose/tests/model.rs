@@ -1,7 +1,9 @@
 //! The resolved model against answers of `docker compose config` 5.5.1.
 //!
 //! With `COMPOSE_BIN=PROGRAM` that program is asked too, and `SHOAL_RECORD=1` stores its answers.
-//! `COMPOSE_FILES=FOLDER` names public files with recorded answers.
+//! `COMPOSE_FILES=FOLDER` names public files, by an absolute path: `awesome-compose`, `compose-go`
+//! and `compose-spec.json`. Beside a file `F` lies the answer for `-p project` as
+//! `F.resolved.json`, with its folder written `/project`, or the refusal as `F.refused.txt`.
 
 // The core reads no files, but its tests do.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)]
@@ -10,8 +12,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use compose::container::Replica;
 use compose::fields::{Form, PROJECT};
-use compose::{Error, Options, Project, path};
+use compose::{Error, Options, Project, Target, path};
 use serde_json::{Value, json};
 
 const CASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cases");
@@ -272,6 +275,68 @@ fn bent_files_are_read_or_refused_with_their_file() {
         match of_text(&text) {
             Ok(project) => assert!(project.to_json()["services"].is_object()),
             Err(error) => assert!(error.place.file.is_some(), "{error}"),
+        }
+    }
+}
+
+#[test]
+fn the_printed_model_resolves_to_itself() {
+    for case in own_cases() {
+        let mut project = load(&case, |bytes| bytes).unwrap();
+        // The model leaves out disabled services and the top-level `models`.
+        project.select(&project.services().map(|(name, _)| name.to_owned()).collect());
+        project.root.entry("services").children_mut().for_each(|one| drop(one.remove("models")));
+        let again = Options { profiles: vec!["*".into()], ..options(&["/p/c.yml"], "") };
+        let read = |path: &str| match path {
+            "/p/c.yml" => Ok(Some(project.to_yaml().into_bytes())),
+            path => Ok(std::fs::read(path).ok()),
+        };
+        let again = compose::load(&again, &read).unwrap();
+        assert_eq!(differences("", &again.to_json(), &project.to_json()), [""; 0]);
+    }
+}
+
+/// The request for the container or service of `web`, without the hash, which any field changes.
+fn translated(project: &Project, target: Target) -> Value {
+    let (read, service) = (&|_: &str| Ok(None), &project.root["services"]["web"]);
+    if target == Target::Stack {
+        return compose::stack::service(project, "web", read).unwrap_or_default();
+    }
+    let replica = Replica { service: "web", name: "w", number: Some(1), image_id: "", links: &[] };
+    let mut body = compose::container::request(project, service, replica, read).unwrap();
+    body["Labels"][compose::container::label::HASH].take();
+    body
+}
+
+#[test]
+fn each_field_of_a_service_has_an_effect_or_is_refused_with_its_place() {
+    let file = format!("{CASES}/every-field/compose.yaml");
+    let mut project = load(&options(&[&file], ""), |bytes| bytes).unwrap();
+    let web = project.root["services"]["web"].clone();
+    // The loader and the commands obey these, and tests of their own show it.
+    let elsewhere = |target| match target {
+        Target::Stack => "env_file label_file image",
+        Target::Containers => {
+            "env_file label_file image attach build develop configs container_name links platform \
+             pull_policy pre_start post_start pre_stop"
+        }
+    };
+    for target in [Target::Containers, Target::Stack] {
+        for field in compose::fields::SERVICE.fields().iter().filter(|one| web[one.name].is_given())
+        {
+            let service = project.root.entry("services").entry("web");
+            *service = compose::Node::default();
+            service.set("image", "web");
+            service.entry("networks").entry("default");
+            let plain = translated(&project, target);
+            *project.root.entry("services").entry("web").entry(field.name) =
+                web[field.name].clone();
+            let is_refused =
+                project.refusals(target).iter().any(|one| one.place == web[field.name].place);
+            let is_named = field.effect(target) == compose::fields::Effect::Unused
+                || elsewhere(target).split(' ').any(|name| name == field.name);
+            let has_effect = ![plain, Value::Null].contains(&translated(&project, target));
+            assert!(has_effect || is_refused || is_named, "{target:?}: {}", field.name);
         }
     }
 }

@@ -31,6 +31,7 @@ mod node;
 mod paths;
 mod random_name;
 mod schedule;
+mod security_options;
 mod service;
 mod size;
 mod spec;

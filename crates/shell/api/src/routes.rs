@@ -94,11 +94,13 @@ fn of_cluster(table: Table) -> Table {
         .on(POST, "/secrets/create", Write, Deploy, data_files::secrets::create)
         .on(GET, "/secrets/{}", Read, View, data_files::secrets::get)
         .on(POST, "/secrets/{}/update", Write, Deploy, data_files::secrets::update)
+        .on(POST, "/shoal/secrets/{}/compare", Write, Deploy, data_files::secrets::compare)
         .on(DELETE, "/secrets/{}", Write, Deploy, data_files::secrets::remove)
         .on(GET, "/configs", Read, View, data_files::configs::list)
         .on(POST, "/configs/create", Write, Deploy, data_files::configs::create)
         .on(GET, "/configs/{}", Read, View, data_files::configs::get)
         .on(POST, "/configs/{}/update", Write, Deploy, data_files::configs::update)
+        .on(POST, "/shoal/configs/{}/compare", Write, Deploy, data_files::configs::compare)
         .on(DELETE, "/configs/{}", Write, Deploy, data_files::configs::remove)
         .on(GET, "/shoal/networks/check", Leader, View, check::paths)
 }

@@ -43,6 +43,11 @@ pub(crate) struct Daemon {
 pub(crate) struct ListFilters(BTreeMap<String, Vec<String>>);
 
 impl ListFilters {
+    /// Objects that have a label, written `key` or `key=value`.
+    pub(crate) fn labelled(label: impl Into<String>) -> Self {
+        Self([("label".to_owned(), vec![label.into()])].into())
+    }
+
     pub(crate) fn add(&mut self, key: &str, value: impl Into<String>) {
         self.0.entry(key.to_owned()).or_default().push(value.into());
     }

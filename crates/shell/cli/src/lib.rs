@@ -17,6 +17,7 @@ mod mounts;
 mod networking;
 mod output;
 mod progress;
+mod project;
 mod records;
 pub mod reference;
 mod spec;
@@ -109,9 +110,6 @@ fn instead_of(command: &str) -> Option<&'static str> {
         "load" | "save" | "tag" | "history" => "it is below `shoal image`",
         "rmi" => "`shoal image rm NAME` does it",
         "build" | "push" => "another program does it; `shoal image load` takes the image",
-        "stack" | "compose" => {
-            "docker's own command does it, with DOCKER_HOST=unix:///run/shoal/shoal.sock"
-        }
         _ => return None,
     })
 }
@@ -187,7 +185,7 @@ mod tests {
     #[test]
     fn commands_of_docker_point_to_what_is_there() {
         let build = Build { version: "0", commit: "0" };
-        for line in ["pull nginx", "images", "stack deploy"] {
+        for line in ["pull nginx", "images", "compose build"] {
             let words = ["shoal"].into_iter().chain(line.split_whitespace());
             let error = command(build).try_get_matches_from(words).unwrap_err();
             let wrong = error.get(ContextKind::InvalidSubcommand).unwrap().to_string();

@@ -48,11 +48,7 @@ pub(crate) async fn wait(
             }
             Outcome::Failed(reason) => {
                 screen.end();
-                let hint = match is_login_missing(&reason) {
-                    true => LOGIN.to_owned(),
-                    false => format!("see `shoal service ps --no-trunc {name}`"),
-                };
-                return Err(CliError::failed(format!("service {name}: {reason}")).hint(hint));
+                return Err(failed(name, &reason));
             }
             Outcome::Wait => {}
         }
@@ -86,13 +82,24 @@ fn is_login_missing(reason: &str) -> bool {
 const LOGIN: &str = "the image is likely private: `shoal login` to its registry, then \
                      `shoal service update --with-registry-auth` gives the nodes your login";
 
-fn timed_out(name: &str, limit: Millis, reason: &str) -> CliError {
+pub(crate) fn failed(name: &str, reason: &str) -> CliError {
+    let hint = match is_login_missing(reason) {
+        true => LOGIN.to_owned(),
+        false => format!("see `shoal service ps --no-trunc {name}`"),
+    };
+    CliError::failed(format!("service {name}: {reason}")).hint(hint)
+}
+
+pub(crate) fn timed_out(name: &str, limit: Millis, reason: &str) -> CliError {
     let waited = crate::output::human::go_duration(limit);
     CliError::timed_out(format!("service {name} is not as wanted after {waited}: {reason}"))
         .hint(format!("it goes on in the background, see `shoal service ps --no-trunc {name}`"))
 }
 
-async fn observe(daemon: &mut Daemon, id: &str) -> Result<(Service, Vec<TaskView>), CliError> {
+pub(crate) async fn observe(
+    daemon: &mut Daemon,
+    id: &str,
+) -> Result<(Service, Vec<TaskView>), CliError> {
     let shown: object::Service = daemon.get(&format!("/services/{id}")).await?;
     let mut wanted = ListFilters::default();
     wanted.add("service", id);

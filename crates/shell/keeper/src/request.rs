@@ -9,7 +9,6 @@ pub(crate) mod endpoints;
 pub(crate) mod mounts;
 pub mod ports;
 pub(crate) mod resources;
-pub(crate) mod security;
 
 use base::Millis;
 use engine::object::create::{Config, CreateRequest, HostConfig, RestartPolicy};

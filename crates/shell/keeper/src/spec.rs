@@ -8,11 +8,11 @@ use ports::runtime::ContainerConfig;
 use runtime::StandaloneConfig;
 use types::{
     ContainerSpec, DeviceRequest, DnsConfig, Fault, Healthcheck, HostOptions, LogDriver,
-    SHIPPING_DRIVERS,
+    Privileges, SHIPPING_DRIVERS,
 };
 
 use crate::Settings;
-use crate::request::{mounts, resources, security};
+use crate::request::{mounts, resources};
 
 pub(crate) fn runtime_config(id: &str, settings: &Settings) -> Result<StandaloneConfig, Fault> {
     let Settings { config, host, .. } = settings;
@@ -79,7 +79,7 @@ pub(crate) fn of_host(host: &HostConfig) -> Result<ContainerSpec, Fault> {
         sysctls: host.sysctls.clone(),
         ulimits: host.ulimits.to_vec(),
         oom_score_adj: host.oom_score_adj,
-        privileges: Some(security::parse(&host.security_opt)?),
+        privileges: Some(Privileges::parse(&host.security_opt)?),
         host: HostOptions {
             privileged: host.privileged,
             devices: host.devices.to_vec(),

@@ -25,8 +25,9 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 28] = [
+pub const TARGETS: [Target; 29] = [
     Target { name: "api_body", run: api_body },
+    Target { name: "compose_file", run: compose_file },
     Target { name: "container_request", run: container_request },
     Target { name: "api_query", run: api_query },
     Target { name: "api_frames", run: api_frames },
@@ -76,6 +77,27 @@ fn api_body(bytes: &[u8]) {
         drop(request.spec());
     }
     drop(engine::read::<Init>(bytes).map(|init| init.spec.over(&ClusterSpec::default())));
+}
+
+/// The bytes before a NUL are `.env`, and those after it every other file.
+fn compose_file(bytes: &[u8]) {
+    let mut parts = bytes.rsplit(|byte| *byte == 0);
+    let (file, variables) = (parts.next(), parts.next());
+    let read = |path: &str| Ok(if path == "/p/.env" { variables } else { file }.map(Vec::from));
+    let options = compose::Options { files: vec!["/p/c.yml".into()], ..Default::default() };
+    let Ok(project) = compose::load(&options, &read) else { return };
+    drop(project.to_yaml());
+    for (name, service) in project.services() {
+        let replica = compose::container::Replica {
+            service: name,
+            name,
+            number: None,
+            image_id: "",
+            links: &[],
+        };
+        drop(compose::container::request(&project, service, replica, &read));
+        drop(compose::stack::service(&project, name, &read));
+    }
 }
 
 /// An accepted request is stored as JSON, and must come back the same.

@@ -12,6 +12,7 @@ mod bad_input;
 mod callers;
 mod certificates;
 mod command_line;
+mod compose;
 mod conditions;
 mod disk_full;
 mod docker;

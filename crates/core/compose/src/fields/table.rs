@@ -121,7 +121,7 @@ pub const SERVICE: Form = Object(&[
     row("platform", Text),
     row("ports", Short(short::ports, &List(&PORT))).merge(Unique(by_port)),
     row("privileged", Flag).both(Copied("HostConfig.Privileged")),
-    row("pull_policy", Text),
+    row("pull_policy", Text).to(Translated, Unused),
     row("pull_refresh_after", Text).output(Never).both(REFRESH),
     row("read_only", Flag).to(Copied("HostConfig.ReadonlyRootfs"), Copied("ReadOnly")),
     row("restart", Text),
@@ -337,8 +337,8 @@ const ENDPOINT: Form = Object(&[
     row("driver_opts", LABELS).both(Copied("DriverOpts")),
     row("gw_priority", Int).to(Copied("GwPriority"), ONE_HOST),
     row("interface_name", Text).to(Translated, ONE_HOST),
-    row("ipv4_address", Text).to(Copied("IPAMConfig.IPv4Address"), ADDRESS),
-    row("ipv6_address", Text).to(Copied("IPAMConfig.IPv6Address"), ADDRESS),
+    row("ipv4_address", Text).to(Copied("IPAMConfig.IPv4Address"), Translated),
+    row("ipv6_address", Text).to(Copied("IPAMConfig.IPv6Address"), Translated),
     row("link_local_ips", TEXTS)
         .merge(Unique(by_text))
         .to(Copied("IPAMConfig.LinkLocalIPs"), ADDRESS),
@@ -371,7 +371,7 @@ const MOUNT: Form = Object(&[
 ]);
 
 const BIND_OPTIONS: Form = Object(&[
-    row("selinux", Word(&["z", "Z"])).to(Translated, Unused),
+    row("selinux", Word(&["z", "Z"])).both(Unused),
     row("propagation", Text).both(Copied("BindOptions.Propagation")),
     row("create_host_path", Flag).output(IfFalse),
     row("recursive", Word(&["enabled", "disabled", "writable", "readonly"])),

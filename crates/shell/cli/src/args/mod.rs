@@ -11,8 +11,8 @@ pub(crate) mod task;
 use clap::{Parser, Subcommand};
 
 use crate::commands::{
-    container, data, events, explain, image, inspect, login, network, node, service, space, swarm,
-    system, volume,
+    compose, container, data, events, explain, image, inspect, login, network, node, service,
+    space, stack, swarm, system, volume,
 };
 
 /// Runs containers on a cluster of hosts.
@@ -58,6 +58,11 @@ pub(crate) enum Command {
     /// Manage services
     #[command(subcommand)]
     Service(service::Command),
+    /// Deploy Compose files to the cluster
+    #[command(subcommand)]
+    Stack(stack::Command),
+    /// Run Compose files on one node
+    Compose(Box<compose::Compose>),
     /// Manage networks
     #[command(subcommand)]
     Network(network::Command),

@@ -3,11 +3,11 @@
 //! Owns: the list of them. Does not know: what each does.
 //! Invariant: a command means the same in both places.
 
-mod attach;
+pub(super) mod attach;
 mod control;
 mod files;
 pub(crate) mod list;
-mod logs;
+pub(super) mod logs;
 mod port;
 pub(super) mod prune;
 pub(crate) mod run;

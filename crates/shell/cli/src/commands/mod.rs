@@ -5,6 +5,7 @@
 //! Invariant: several names on one command line are all tried; the errors are printed at the end.
 
 mod authority;
+pub(crate) mod compose;
 pub(crate) mod container;
 pub(crate) mod copy;
 pub(crate) mod data;
@@ -26,6 +27,7 @@ mod released;
 pub(crate) mod service;
 mod session;
 pub(crate) mod space;
+pub(crate) mod stack;
 pub(crate) mod swarm;
 pub(crate) mod system;
 pub(crate) mod task;
@@ -59,6 +61,8 @@ pub(crate) async fn run(build: Build, options: Global, command: Command) -> Resu
             space::prune(&mut client::connect(&host).await?, &args).await
         }
         Command::System(System::Stop) => space::stop(&mut client::connect(&host).await?).await,
+        Command::Compose(command) => compose::run(&host, *command).await,
+        Command::Stack(command) => stack::run(&host, command).await,
         Command::Container(command) => container::run(&host, command).await,
         Command::Common(command) => {
             container::run(&host, container::Command::Common(command)).await

@@ -24,22 +24,37 @@ pub(super) async fn pin(
     options: &Common,
 ) -> Result<Option<HeaderValue>, CliError> {
     // What is wrong with a name, the daemon says of the whole spec.
-    let Ok(name) = ImageName::parse(image) else { return Ok(None) };
+    if ImageName::parse(image).is_err() {
+        return Ok(None);
+    }
     let login = login(image).await?;
-    let is_pinned = name.digest.is_some() || options.no_resolve_image;
-    if !is_pinned && !is_loaded(daemon, image).await {
-        match look_up(daemon, image, login.as_ref()).await {
-            Some(digest) => {
-                *image = format!("{}@{digest}", familiar(&name.to_string()));
-            }
-            None => eprintln!(
-                "image {image} could not be accessed on a registry to record\nits digest. Each \
-                 node will access {image} independently,\npossibly leading to different nodes \
-                 running different\nversions of the image.\n"
-            ),
-        }
+    if !options.no_resolve_image
+        && let Some(pinned) = resolve(daemon, image, login.as_ref()).await
+    {
+        *image = pinned;
     }
     Ok(login.filter(|_| options.with_registry_auth))
+}
+
+/// The image with its digest; `None` if it needs none, or the registry does not say.
+pub(super) async fn resolve(
+    daemon: &mut Daemon,
+    image: &str,
+    login: Option<&HeaderValue>,
+) -> Option<String> {
+    let name = ImageName::parse(image).ok()?;
+    if name.digest.is_some() || is_loaded(daemon, image).await {
+        return None;
+    }
+    let digest = look_up(daemon, image, login).await;
+    if digest.is_none() {
+        eprintln!(
+            "image {image} could not be accessed on a registry to record\nits digest. Each node \
+             will access {image} independently,\npossibly leading to different nodes running \
+             different\nversions of the image.\n"
+        );
+    }
+    Some(format!("{}@{}", familiar(&name.to_string()), digest?))
 }
 
 /// `true` if the node has the image from an archive: then it was meant to need no registry.

@@ -3,6 +3,7 @@
 //! Owns: the forms. Does not know: objects of the cluster; rows come from the commands.
 //! Invariant: what is written equals docker's, character by character, where docker has it.
 
+pub(crate) mod board;
 pub(crate) mod human;
 mod list;
 pub(crate) mod ports;

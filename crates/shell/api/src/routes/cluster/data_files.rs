@@ -41,6 +41,10 @@ macro_rules! of_kind {
                 super::update(turn, request, KIND).await
             }
 
+            pub(crate) async fn compare(turn: Turn, request: ApiRequest) -> Answer {
+                super::compare(turn, request, KIND).await
+            }
+
             pub(crate) async fn remove(turn: Turn, request: ApiRequest) -> Answer {
                 super::remove(turn, request, KIND).await
             }
@@ -101,6 +105,14 @@ async fn update(turn: Turn, mut request: ApiRequest, kind: DataKind) -> Answer {
     }
     turn.update_data(object.id, expect, spec).await?;
     Ok(engine::empty())
+}
+
+/// Says whether an update with this body would change anything. A digest in a label would do the
+/// same, and let every reader of labels guess a password.
+async fn compare(turn: Turn, mut request: ApiRequest, kind: DataKind) -> Answer {
+    let object = Arc::clone(found(&turn.view, kind, &request.parameter)?);
+    let spec = request.json::<DataSpec>().await?.read(Some(&object.spec.content))?;
+    Ok(engine::json(&serde_json::json!({ "Equal": spec == object.spec })))
 }
 
 async fn remove(turn: Turn, request: ApiRequest, kind: DataKind) -> Answer {

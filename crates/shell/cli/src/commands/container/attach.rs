@@ -110,12 +110,12 @@ async fn attach_to_task(daemon: &mut Daemon, path: &str, args: &Attach) -> Resul
 }
 
 /// A standalone container whose streams and exit code are this command's.
-pub(super) struct Foreground<'a> {
-    pub(super) path: &'a str,
-    pub(super) streams: Streams,
-    pub(super) keys: &'a DetachKeys,
-    pub(super) signals: &'static [Signal],
-    pub(super) auto_remove: bool,
+pub(crate) struct Foreground<'a> {
+    pub(crate) path: &'a str,
+    pub(crate) streams: Streams,
+    pub(crate) keys: &'a DetachKeys,
+    pub(crate) signals: &'static [Signal],
+    pub(crate) auto_remove: bool,
 }
 
 impl<'a> Foreground<'a> {
@@ -136,7 +136,7 @@ impl<'a> Foreground<'a> {
     }
 
     /// Starts the container and returns its exit code, or 0 when the user detaches.
-    pub(super) async fn start(&self, daemon: &mut Daemon) -> Result<i32, CliError> {
+    pub(crate) async fn start(&self, daemon: &mut Daemon) -> Result<i32, CliError> {
         let (_, taken) = join(daemon, self.path, self.streams, self.keys).await?;
         let condition = if self.auto_remove { "removed" } else { "next-exit" };
         let exit = begin_wait(daemon, self.path, condition).await?;

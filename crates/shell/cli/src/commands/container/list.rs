@@ -64,7 +64,7 @@ const CONTAINERS: List = List {
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Listed {
+pub(crate) struct Listed {
     id: String,
     names: Vec<String>,
     image: String,
@@ -125,7 +125,7 @@ fn label_fields(template: &mut String) -> Vec<(String, String)> {
     fields
 }
 
-fn row(container: &Listed, in_full: bool, now: Timestamp) -> Row {
+pub(crate) fn row(container: &Listed, in_full: bool, now: Timestamp) -> Row {
     let fitted = |text: &str, width| if in_full { text.to_owned() } else { cut(text, width) };
     // A name with a slash in it is that of a link.
     let names = container.names.iter().map(|name| name.trim_start_matches('/'));

@@ -56,32 +56,52 @@ pub(super) async fn logs(daemon: &mut Daemon, args: &Logs) -> Result<(), CliErro
         moment("since", &args.since)?,
         moment("until", &args.until)?,
     );
-    let mut asked = request(Method::GET, &path, engine::Body::default())?;
-    // Without it the daemon takes this for a client that reads frames only.
-    asked.headers_mut().insert(header::ACCEPT, HeaderValue::from_static("*/*"));
-    let answer = match daemon.send(asked).await {
-        Ok(answer) => answer,
+    let mut output = match Output::open(daemon, Method::GET, &path).await {
+        Ok(output) => output,
         Err(error) => return Err(with_service(daemon, &args.container, error).await),
     };
-    // What a terminal showed has no frames.
-    let kind = answer.headers().get(header::CONTENT_TYPE);
-    let is_raw = kind.is_some_and(|kind| kind.as_bytes().ends_with(b"raw-stream"));
-    let (mut body, mut frames) = (answer.into_body(), Frames::default());
-    while let Some(bytes) = piece(&mut body).await? {
-        if is_raw {
-            let mut out = std::io::stdout();
-            out.write_all(&bytes)?;
-            out.flush()?;
-            continue;
-        }
-        frames.add(&bytes);
-        let broken = |_| CliError::senseless(&"these are no lines of a log");
-        while let Some((stream, line)) = frames.take().map_err(broken)? {
-            let (mut out, mut err) = (std::io::stdout(), std::io::stderr());
-            let to: &mut dyn Write = if stream == Stream::Stdout { &mut out } else { &mut err };
-            to.write_all(&line)?;
-            to.flush()?;
-        }
+    while let Some((stream, bytes)) = output.next().await? {
+        let (mut out, mut err) = (std::io::stdout(), std::io::stderr());
+        let to: &mut dyn Write = if stream == Stream::Stdout { &mut out } else { &mut err };
+        to.write_all(&bytes)?;
+        to.flush()?;
     }
     Ok(())
+}
+
+/// The output of a program, in the body of an answer.
+pub(crate) struct Output {
+    body: engine::Body,
+    /// `None`: it is a terminal's, which has no frames.
+    frames: Option<Frames>,
+}
+
+impl Output {
+    pub(crate) async fn open(
+        daemon: &mut Daemon,
+        method: Method,
+        path: &str,
+    ) -> Result<Self, CliError> {
+        let mut asked = request(method, path, engine::Body::default())?;
+        // Without it the daemon takes this for a client that reads frames only.
+        asked.headers_mut().insert(header::ACCEPT, HeaderValue::from_static("*/*"));
+        let answer = daemon.send(asked).await?;
+        let kind = answer.headers().get(header::CONTENT_TYPE);
+        let is_raw = kind.is_some_and(|kind| kind.as_bytes().ends_with(b"raw-stream"));
+        Ok(Self { body: answer.into_body(), frames: (!is_raw).then(Frames::default) })
+    }
+
+    pub(crate) async fn next(&mut self) -> Result<Option<(Stream, bytes::Bytes)>, CliError> {
+        let Some(frames) = &mut self.frames else {
+            return Ok(piece(&mut self.body).await?.map(|bytes| (Stream::Stdout, bytes)));
+        };
+        loop {
+            let broken = |_| CliError::senseless(&"these are no lines of a log");
+            if let Some(frame) = frames.take().map_err(broken)? {
+                return Ok(Some(frame));
+            }
+            let Some(bytes) = piece(&mut self.body).await? else { return Ok(None) };
+            frames.add(&bytes);
+        }
+    }
 }

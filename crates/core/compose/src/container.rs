@@ -1,0 +1,236 @@
+//! From a service to docker's request for one of its containers.
+//!
+//! Owns: the fields that the table calls translated, and Compose's labels.
+//! Does not know: which containers exist; the caller puts their ids in for `service:` references.
+//! Invariant: labels are those of `docker compose`, which decides by them what to replace.
+
+use serde_json::{Value as Json, json};
+
+use crate::fields::SERVICE;
+use crate::translate::{self, copied_of, either};
+use crate::{Error, Node, Project, ReadFile, Target, hash};
+
+/// Compose's labels.
+pub mod label {
+    pub const PROJECT: &str = "com.docker.compose.project";
+    pub const SERVICE: &str = "com.docker.compose.service";
+    pub const NUMBER: &str = "com.docker.compose.container-number";
+    pub const ONE_OFF: &str = "com.docker.compose.oneoff";
+    pub const HASH: &str = "com.docker.compose.config-hash";
+    pub const IMAGE: &str = "com.docker.compose.image";
+    pub const DEPENDS_ON: &str = "com.docker.compose.depends_on";
+    pub const FILES: &str = "com.docker.compose.project.config_files";
+    pub const DIR: &str = "com.docker.compose.project.working_dir";
+    pub const VERSION: &str = "com.docker.compose.version";
+}
+
+/// The release of Compose whose model and hashes these are.
+pub const COMPOSE_VERSION: &str = "5.5.1";
+
+/// One container of a service.
+#[derive(Clone, Copy, Debug)]
+pub struct Replica<'a> {
+    pub service: &'a str,
+    pub name: &'a str,
+    /// From 1; `None` for the container of `compose run`.
+    pub number: Option<u64>,
+    pub image_id: &'a str,
+    /// `CONTAINER:ALIAS`, for `links`.
+    pub links: &'a [String],
+}
+
+/// A secret or config that has no file on the host, and is copied into a container.
+#[derive(Clone, PartialEq, Eq)]
+pub struct InlineFile {
+    pub path: String,
+    pub content: Vec<u8>,
+    pub owner: (u64, u64),
+    pub mode: u32,
+}
+
+/// The body of `POST /containers/create`.
+///
+/// # Errors
+/// A value means nothing to a container.
+pub fn request(
+    project: &Project,
+    service: &Node,
+    replica: Replica<'_>,
+    read: ReadFile<'_>,
+) -> Result<Json, Error> {
+    let mut body = translate::common(service, Target::Containers);
+    body["Image"] = json!(project.image(replica.service));
+    body["Env"] = json!(translate::variables(&service["environment"]));
+    (body["AttachStdout"], body["AttachStderr"]) = (json!(true), json!(true));
+    if service["stop_grace_period"].is_given() {
+        body["StopTimeout"] = json!(service["stop_grace_period"].int() / 1_000_000_000);
+    }
+    add_labels(&mut body["Labels"], project, service, replica);
+    add_ports(&mut body, service);
+    add_networks(&mut body, project, service, replica);
+    let host = &mut body["HostConfig"];
+    host["RestartPolicy"] = restart_policy(service)?;
+    host["NanoCpus"] = json!(translate::nano_cpus(either(service, "cpus", "limits.cpus")));
+    host["Ulimits"] = translate::ulimits(service);
+    host["ExtraHosts"] =
+        service["extra_hosts"].texts().map(|one| one.replacen('=', ":", 1)).collect();
+    host["VolumesFrom"] = service["volumes_from"].to_json();
+    host["Mounts"] = mounts(project, service)?;
+    for text in service["tmpfs"].texts() {
+        let (target, options) = text.split_once(':').unwrap_or((text, ""));
+        host["Tmpfs"][target] = json!(options);
+    }
+    let mut options = translate::security_options(project, service, read)?;
+    if options.extract_if(.., |option| option == "systempaths=unconfined").count() > 0 {
+        (host["MaskedPaths"], host["ReadonlyPaths"]) = (json!([]), json!([]));
+    }
+    host["SecurityOpt"] = json!(options);
+    for (field, key) in [
+        ("weight_device", "BlkioWeightDevice"),
+        ("device_read_bps", "BlkioDeviceReadBps"),
+        ("device_read_iops", "BlkioDeviceReadIOps"),
+        ("device_write_bps", "BlkioDeviceWriteBps"),
+        ("device_write_iops", "BlkioDeviceWriteIOps"),
+    ] {
+        let copy = |one| copied_of(one, &SERVICE, &["blkio_config", field], Target::Containers);
+        host[key] = service["blkio_config"][field].items().iter().map(copy).collect();
+    }
+    Ok(body)
+}
+
+/// The label by which a changed service is noticed. Compose leaves modes of `volumes_from` out.
+#[must_use]
+pub fn config_hash(service: &Node) -> String {
+    let mut service = service.clone();
+    for source in service.entry("volumes_from").children_mut() {
+        source.value = source.text().split(':').next().unwrap_or_default().into();
+    }
+    hash("services", &service)
+}
+
+fn add_labels(labels: &mut Json, project: &Project, service: &Node, replica: Replica<'_>) {
+    let dependency = |(name, one): (&str, &Node)| {
+        format!("{name}:{}:{}", one["condition"].text(), one["restart"].is_set())
+    };
+    let dependencies: Vec<String> = service["depends_on"].entries().map(dependency).collect();
+    for (key, value) in [
+        (label::PROJECT, project.name.as_str()),
+        (label::SERVICE, replica.service),
+        (label::ONE_OFF, if replica.number.is_some() { "False" } else { "True" }),
+        (label::HASH, &config_hash(service)),
+        (label::IMAGE, replica.image_id),
+        (label::DEPENDS_ON, &dependencies.join(",")),
+        (label::FILES, &project.files.join(",")),
+        (label::DIR, &project.dir),
+        (label::VERSION, COMPOSE_VERSION),
+    ] {
+        labels[key] = json!(value);
+    }
+    if let Some(number) = replica.number {
+        labels[label::NUMBER] = json!(number.to_string());
+    }
+}
+
+fn add_ports(body: &mut Json, service: &Node) {
+    for port in service["expose"].texts() {
+        let key = if port.contains('/') { port.to_owned() } else { format!("{port}/tcp") };
+        body["ExposedPorts"][key] = json!({});
+    }
+    for port in service["ports"].items() {
+        let key = format!("{}/{}", port["target"].int(), port["protocol"].text());
+        body["ExposedPorts"][&key] = json!({});
+        let (address, published) = (port["host_ip"].text(), port["published"].text());
+        let binding = json!({ "HostIp": address, "HostPort": published });
+        translate::push(&mut body["HostConfig"]["PortBindings"][key], binding);
+    }
+}
+
+fn add_networks(body: &mut Json, project: &Project, service: &Node, replica: Replica<'_>) {
+    let links: Vec<&str> =
+        replica.links.iter().map(String::as_str).chain(service["external_links"].texts()).collect();
+    body["MacAddress"] = service["mac_address"].to_json();
+    if service["network_mode"].is_set() {
+        body["HostConfig"]["NetworkMode"] = service["network_mode"].to_json();
+        body["HostConfig"]["Links"] = json!(links);
+    }
+    // The one of the highest priority comes last, and stays as the mode.
+    for (key, settings) in translate::by_priority(service).into_iter().rev() {
+        let network = project.root["networks"][key]["name"].text();
+        let mut endpoint = copied_of(settings, &SERVICE, &["networks"], Target::Containers);
+        // A container of `run` must not get the traffic of its service.
+        let aliases = [replica.service].into_iter().chain(settings["aliases"].texts());
+        let aliases = aliases.filter(|_| replica.number.is_some());
+        endpoint["Aliases"] = [replica.name].into_iter().chain(aliases).collect();
+        endpoint["Links"] = json!(links);
+        if settings["interface_name"].is_set() {
+            endpoint["DriverOpts"][INTERFACE_OPTION] = settings["interface_name"].to_json();
+        }
+        body["NetworkingConfig"]["EndpointsConfig"][network] = endpoint;
+        body["HostConfig"]["NetworkMode"] = json!(network);
+    }
+}
+
+fn restart_policy(service: &Node) -> Result<Json, Error> {
+    let (name, count) = translate::restart(service)?;
+    Ok(json!({ "Name": name, "MaximumRetryCount": if name == "on-failure" { count } else { 0 } }))
+}
+
+fn mounts(project: &Project, service: &Node) -> Result<Json, Error> {
+    let mut all = translate::mounts(project, service, Target::Containers)?;
+    for (target, _, source) in files(project, service).filter(|(.., one)| one["file"].is_set()) {
+        let source = source["file"].text();
+        all.push(json!({ "Type": "bind", "Source": source, "Target": target, "ReadOnly": true }));
+    }
+    Ok(json!(all))
+}
+
+/// Path in the container, reference and definition of each secret and config.
+fn files<'a>(
+    project: &'a Project,
+    service: &'a Node,
+) -> impl Iterator<Item = (String, &'a Node, &'a Node)> {
+    [("secrets", "/run/secrets"), ("configs", "/")].into_iter().flat_map(move |(kind, folder)| {
+        service[kind].items().iter().map(move |one| {
+            let target = crate::path::join(folder, translate::file_target(one));
+            (target, one, &project.root[kind][one["source"].text()])
+        })
+    })
+}
+
+/// The files to copy into a container before each start.
+///
+/// # Errors
+/// A variable is not set, or an owner is no number.
+pub fn inline_files(project: &Project, service: &Node) -> Result<Vec<InlineFile>, Error> {
+    let number = |id: &Node| match id.text() {
+        "" => Ok(0),
+        text => text.parse().map_err(|_| id.error("uid and gid are numbers")),
+    };
+    let inline = files(project, service).filter(|(.., source)| !source["file"].is_set());
+    let all = inline.map(|(path, one, source)| {
+        if service["read_only"].is_set() {
+            return Err(
+                one.error("a read-only container takes secrets and configs from `file` only")
+            );
+        }
+        let content = translate::content(project, source, &|_| Ok(None))?;
+        let owner = (number(&one["uid"])?, number(&one["gid"])?);
+        Ok(InlineFile { path, content, owner, mode: translate::file_mode(one) })
+    });
+    all.collect()
+}
+
+/// The body that creates one of the project's `networks` or `volumes`.
+#[must_use]
+pub fn resource(project: &Project, kind: &str, key: &str) -> Json {
+    let node = &project.root[kind][key];
+    let mut body = translate::resource(node, kind, Target::Containers);
+    let labels = &mut body["Labels"];
+    labels[format!("com.docker.compose.{}", kind.trim_end_matches('s'))] = json!(key);
+    labels[label::PROJECT] = json!(project.name);
+    labels[label::HASH] = json!(hash(kind, node));
+    labels[label::VERSION] = json!(COMPOSE_VERSION);
+    body
+}
+
+const INTERFACE_OPTION: &str = "com.docker.network.endpoint.ifname";

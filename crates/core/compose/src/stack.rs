@@ -1,0 +1,287 @@
+//! From a project to the services, networks, secrets and configs of a stack.
+//!
+//! Owns: the fields that the table calls translated. Does not know: the cluster's ids.
+//! Invariant: names and labels are those of `docker stack deploy`, so both manage one stack.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value as Json, json};
+use types::{DataId, Privileges};
+
+use crate::fields::SERVICE;
+use crate::translate::{self, copied_of, either, nano_cpus, push};
+use crate::{Error, Node, Project, ReadFile, Target, Value};
+
+pub const NAMESPACE: &str = "com.docker.stack.namespace";
+/// The image as the file names it, before its digest is looked up.
+pub const IMAGE: &str = "com.docker.stack.image";
+
+/// The body of `POST /services/create`. Networks, secrets and configs stand there by name, the
+/// last two with an id that the caller replaces.
+///
+/// # Errors
+/// A value means nothing to a service.
+pub fn service(project: &Project, name: &str, read: ReadFile<'_>) -> Result<Json, Error> {
+    let service = project.service(name)?;
+    let (deploy, mode) = (&service["deploy"], mode(project, name)?);
+    let mut spec = json!({
+        "Name": format!("{}_{name}", project.name),
+        "Labels": deploy["labels"].to_json(),
+        "TaskTemplate": {
+            "ContainerSpec": container(project, service, read)?,
+            "Resources": resources(service),
+            "RestartPolicy": restart_policy(service, &mode)?,
+            "Placement": placement(service),
+            "Networks": networks(project, name)?,
+        },
+        "Mode": mode,
+        "UpdateConfig": rollout(&deploy["update_config"]),
+        "RollbackConfig": rollout(&deploy["rollback_config"]),
+        "EndpointSpec": { "Mode": deploy["endpoint_mode"].to_json(), "Ports": ports(service)? },
+    });
+    if service["logging"].is_set() {
+        let [name, options] = ["driver", "options"].map(|key| service["logging"][key].to_json());
+        spec["TaskTemplate"]["LogDriver"] = json!({ "Name": name, "Options": options });
+    }
+    let labels = &mut spec["Labels"];
+    (labels[NAMESPACE], labels[IMAGE]) = (json!(project.name), service["image"].to_json());
+    let condition = |other| format!("{other}:{}", service["depends_on"][other]["condition"].text());
+    let conditions: Vec<String> = project.dependencies(service).map(condition).collect();
+    if !conditions.is_empty() && labels.get(DEPENDS_ON).is_none() {
+        labels[DEPENDS_ON] = json!(conditions.join(","));
+    }
+    Ok(spec)
+}
+
+fn container(project: &Project, service: &Node, read: ReadFile<'_>) -> Result<Json, Error> {
+    if !service["image"].is_set() {
+        return Err(
+            service["build"].error("nodes build nothing: name an `image` that they can pull")
+        );
+    }
+    let entrypoint = &service["entrypoint"];
+    let mut spec = translate::common(service, Target::Stack);
+    // A service has no empty entrypoint: its command takes the entrypoint's place instead.
+    if entrypoint.is_given() && entrypoint.texts().all(str::is_empty) {
+        if !service["command"].is_set() {
+            return Err(entrypoint.error("with an empty entrypoint, write the `command`"));
+        }
+        spec["Command"] = spec["Args"].take();
+    }
+    spec["Labels"][NAMESPACE] = json!(project.name);
+    let mut variables = translate::variables(&service["environment"]);
+    variables.retain(|entry| entry.contains('='));
+    spec["Env"] = json!(variables);
+    spec["Ulimits"] = translate::ulimits(service);
+    let hosts = service["extra_hosts"].texts().filter_map(|host| host.split_once('='));
+    spec["Hosts"] = hosts.map(|(name, address)| format!("{address} {name}")).collect();
+    spec["Mounts"] = mounts(project, service)?;
+    if service["security_opt"].is_set() {
+        let privileges = Privileges::parse(&translate::security_options(project, service, read)?);
+        let wrong = |fault: types::Fault| service["security_opt"].error(fault.message);
+        spec["Privileges"] = json!(privileges.map_err(wrong)?);
+    }
+    for (kind, noun) in [("secrets", "Secret"), ("configs", "Config")] {
+        for one in service[kind].items() {
+            let [uid, gid] = ["uid", "gid"].map(|key| one[key].scalar().unwrap_or("0".into()));
+            let (target, mode) = (translate::file_target(one), translate::file_mode(one));
+            let short = target.strip_prefix("/run/secrets/").filter(|_| kind == "secrets");
+            let reference = json!({
+                "File": { "Name": short.unwrap_or(target), "UID": uid, "GID": gid, "Mode": mode },
+                format!("{noun}ID"): DataId::MAX.to_string(),
+                format!("{noun}Name"): project.root[kind][one["source"].text()]["name"].text(),
+            });
+            push(&mut spec[format!("{noun}s")], reference);
+        }
+    }
+    Ok(spec)
+}
+
+fn mounts(project: &Project, service: &Node) -> Result<Json, Error> {
+    let mut all = translate::mounts(project, service, Target::Stack)?;
+    // Each node makes a volume for itself, so its definition travels with the mount.
+    for (body, mount) in all.iter_mut().zip(service["volumes"].items()) {
+        let volume = &project.root["volumes"][mount["source"].text()];
+        if body["Type"] == "volume" && volume.is_given() && !volume["external"].is_set() {
+            let mut definition = translate::resource(volume, "volumes", Target::Stack);
+            let options = &mut body["VolumeOptions"];
+            options["DriverConfig"] = definition["DriverConfig"].take();
+            volume["labels"]
+                .entries()
+                .for_each(|(key, one)| options["Labels"][key] = one.to_json());
+            options["Labels"][NAMESPACE] = json!(project.name);
+        }
+    }
+    for text in service["tmpfs"].texts() {
+        let (target, options) = text.split_once(':').unwrap_or((text, ""));
+        let options: Vec<Vec<&str>> =
+            options.split_terminator(',').map(|word| word.splitn(2, '=').collect()).collect();
+        all.push(
+            json!({ "Type": "tmpfs", "Target": target, "TmpfsOptions": { "Options": options } }),
+        );
+    }
+    Ok(json!(all))
+}
+
+fn mode(project: &Project, name: &str) -> Result<Json, Error> {
+    let mode = &project.root["services"][name]["deploy"]["mode"];
+    let count = project.replicas(name).unwrap_or(1);
+    let default = if project.is_awaited(name) { "replicated-job" } else { "replicated" };
+    Ok(match if mode.is_set() { mode.text() } else { default } {
+        "replicated" => json!({ "Replicated": { "Replicas": count } }),
+        "replicated-job" => {
+            json!({ "ReplicatedJob": { "MaxConcurrent": count, "TotalCompletions": count } })
+        }
+        "global" | "global-job" if project.replicas(name).is_some() => {
+            return Err(mode.error("a global service has no `replicas`"));
+        }
+        "global" => json!({ "Global": {} }),
+        "global-job" => json!({ "GlobalJob": {} }),
+        _ => return Err(mode.error("write replicated, global, replicated-job or global-job")),
+    })
+}
+
+fn resources(service: &Node) -> Json {
+    let reserved = &service["deploy"]["resources"]["reservations"];
+    let generic = reserved["generic_resources"].items().iter().map(|one| {
+        let one = &one["discrete_resource_spec"];
+        let (kind, value) = (one["kind"].text(), one["value"].int());
+        json!({ "DiscreteResourceSpec": { "Kind": kind, "Value": value } })
+    });
+    let memory = either(service, "mem_limit", "limits.memory").int();
+    // Compose counts memory and swap together, a service swap alone.
+    let swap = match service["memswap_limit"].int() {
+        0 => None,
+        -1 => Some(-1),
+        both => Some(both - memory.max(0)),
+    };
+    json!({
+        "Limits": {
+            "NanoCPUs": nano_cpus(either(service, "cpus", "limits.cpus")),
+            "MemoryBytes": memory,
+            "Pids": either(service, "pids_limit", "limits.pids").int().max(0),
+        },
+        "Reservations": {
+            "NanoCPUs": nano_cpus(&reserved["cpus"]),
+            "MemoryBytes": either(service, "mem_reservation", "reservations.memory").int(),
+            "GenericResources": generic.collect::<Json>(),
+        },
+        "SwapBytes": swap,
+        "MemorySwappiness": service["mem_swappiness"].to_json(),
+    })
+}
+
+fn restart_policy(service: &Node, mode: &Json) -> Result<Json, Error> {
+    let (name, attempts) = translate::restart(service)?;
+    let policy = &service["deploy"]["restart_policy"];
+    let is_job = mode.get("ReplicatedJob").or(mode.get("GlobalJob")).is_some();
+    let condition = match name {
+        "" if !policy.is_set() => return Ok(Json::Null),
+        "no" => "none",
+        _ if is_job || name == "on-failure" => "on-failure",
+        _ => "any",
+    };
+    let [delay, window] = ["delay", "window"].map(|key| policy[key].to_json());
+    Ok(json!({ "Condition": condition, "MaxAttempts": attempts, "Delay": delay, "Window": window }))
+}
+
+fn placement(service: &Node) -> Json {
+    let placement = &service["deploy"]["placement"];
+    let spread = |one: &Node| json!({ "Spread": { "SpreadDescriptor": one["spread"].text() } });
+    let platform = service["platform"].is_set().then(|| {
+        let mut parts = service["platform"].text().split('/');
+        json!([{ "OS": parts.next(), "Architecture": parts.next() }])
+    });
+    json!({
+        "Constraints": placement["constraints"].to_json(),
+        "Preferences": placement["preferences"].items().iter().map(spread).collect::<Json>(),
+        "MaxReplicas": placement["max_replicas_per_node"].int(),
+        "Platforms": platform,
+    })
+}
+
+fn networks(project: &Project, name: &str) -> Result<Json, Error> {
+    let service = &project.root["services"][name];
+    let shared = ["network_mode", "pid", "ipc"].map(|key| &service[key]);
+    if let Some(mode) = shared.into_iter().find(|mode| mode.text().contains(':')) {
+        return Err(
+            mode.error("tasks may run on different nodes: let them share `networks` instead")
+        );
+    }
+    if service["network_mode"].is_set() {
+        return Ok(json!([{ "Target": service["network_mode"].text() }]));
+    }
+    let one = |(key, settings): (&str, &Node)| {
+        let network = project.root["networks"][key]["name"].text();
+        let addresses = ["ipv4_address", "ipv6_address"].map(|key| settings[key].scalar());
+        let mut attachment = copied_of(settings, &SERVICE, &["networks"], Target::Stack);
+        attachment["Target"] = json!(network);
+        attachment["Addresses"] = addresses.into_iter().flatten().collect();
+        if types::NetworkId::from_predefined_name(network).is_none() {
+            let aliases = settings["aliases"].texts().filter(|alias| *alias != name);
+            attachment["Aliases"] = aliases.chain([name]).collect();
+        }
+        attachment
+    };
+    Ok(translate::by_priority(service).into_iter().map(one).collect())
+}
+
+fn rollout(config: &Node) -> Json {
+    if !config.is_given() {
+        return Json::Null;
+    }
+    let mut config = config.clone();
+    config.fill("parallelism", Value::Int(1));
+    json!({
+        "Parallelism": config["parallelism"].int(),
+        "Delay": config["delay"].to_json(),
+        "FailureAction": config["failure_action"].to_json(),
+        "Monitor": config["monitor"].to_json(),
+        "MaxFailureRatio": config["max_failure_ratio"].float(),
+        "Order": config["order"].to_json(),
+    })
+}
+
+fn ports(service: &Node) -> Result<Json, Error> {
+    let one = |port: &Node| {
+        let mut spec = copied_of(port, &SERVICE, &["ports"], Target::Stack);
+        if port["published"].is_set() {
+            let wrong = |_| port.error("all replicas share one published port: write a number");
+            spec["PublishedPort"] = json!(port["published"].text().parse::<u16>().map_err(wrong)?);
+        }
+        if port["host_ip"].text() != "0.0.0.0" {
+            spec["HostAddress"] = port["host_ip"].to_json();
+        }
+        Ok(spec)
+    };
+    service["ports"].items().iter().map(one).collect()
+}
+
+/// The body that creates one of the stack's `networks`, `secrets` or `configs`.
+///
+/// # Errors
+/// The content of a secret or config cannot be read.
+pub fn resource(
+    project: &Project,
+    kind: &str,
+    key: &str,
+    read: ReadFile<'_>,
+) -> Result<Json, Error> {
+    let node = &project.root[kind][key];
+    let mut body = translate::resource(node, kind, Target::Stack);
+    body["Name"] = node["name"].to_json();
+    body["Labels"][NAMESPACE] = json!(project.name);
+    if kind != "networks" {
+        body["Data"] = json!(STANDARD.encode(translate::content(project, node, read)?));
+        return Ok(body);
+    }
+    body["Scope"] = json!("swarm");
+    // Files for one host write `bridge` for a private network. Across nodes that is an overlay.
+    if matches!((node["driver"].text(), node["driver_opts"].is_set()), ("", _) | ("bridge", false))
+    {
+        body["Driver"] = json!("overlay");
+    }
+    Ok(body)
+}
+
+const DEPENDS_ON: &str = "shoal.depends-on";

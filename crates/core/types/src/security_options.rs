@@ -1,0 +1,64 @@
+//! `--security-opt`.
+//!
+//! Owns: its notation. Does not know: seccomp, AppArmor and SELinux themselves.
+
+use crate::{Fault, Privileges};
+
+impl Privileges {
+    /// Reads options as docker's API has them: a seccomp profile as text.
+    ///
+    /// # Errors
+    /// Quotes the option that is not known.
+    pub fn parse(options: &[String]) -> Result<Self, Fault> {
+        let mut all = Self::default();
+        for option in options {
+            let wrong = || Fault::invalid("", format!("invalid --security-opt 2: \"{option}\""));
+            // The colon is the older notation, which Compose files still have.
+            let (key, value) = option.split_once(['=', ':']).unwrap_or((option, ""));
+            match (key, value) {
+                ("no-new-privileges", _) => {
+                    all.no_new_privileges = switch(value).ok_or_else(wrong)?
+                }
+                ("writable-cgroups", _) if switch(value) == Some(false) => {}
+                ("writable-cgroups", _) => {
+                    let message = "writable-cgroups is not supported: only --privileged allows it";
+                    return Err(Fault::invalid("--security-opt", message));
+                }
+                ("disable", "") | ("label", "disable") => all.selinux.disable = true,
+                (_, "") => return Err(wrong()),
+                ("seccomp", _) => {
+                    (all.seccomp_mode, all.seccomp_profile) = match value {
+                        "unconfined" => (value.into(), Vec::new()),
+                        "builtin" => ("default".into(), Vec::new()),
+                        profile => ("custom".into(), profile.into()),
+                    };
+                }
+                ("apparmor", _) => {
+                    (all.apparmor_mode, all.apparmor_profile) = match value {
+                        "unconfined" => ("disabled".into(), String::new()),
+                        "docker-default" => ("default".into(), String::new()),
+                        profile => ("custom".into(), profile.into()),
+                    };
+                }
+                ("label", _) => match value.split_once(':').ok_or_else(wrong)? {
+                    ("user", text) => all.selinux.user = text.into(),
+                    ("role", text) => all.selinux.role = text.into(),
+                    ("type", text) => all.selinux.kind = text.into(),
+                    ("level", text) => all.selinux.level = text.into(),
+                    _ => return Err(wrong()),
+                },
+                _ => return Err(wrong()),
+            }
+        }
+        Ok(all)
+    }
+}
+
+/// Go's words for yes and no; an option without a value is on.
+fn switch(text: &str) -> Option<bool> {
+    match text.to_ascii_lowercase().as_str() {
+        "" | "1" | "t" | "true" => Some(true),
+        "0" | "f" | "false" => Some(false),
+        _ => None,
+    }
+}

@@ -1,0 +1,76 @@
+//! `compose config`.
+//!
+//! Owns: its forms of output. Does not know: a daemon.
+
+use std::path::PathBuf;
+
+use super::Services;
+use super::context::Opener;
+use crate::commands::print;
+use crate::error::CliError;
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Config {
+    /// Notation of the output
+    #[arg(long, default_value = "yaml", value_parser = ["yaml", "json"])]
+    format: String,
+    /// Write to this file
+    #[arg(short, long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    /// Only check the files
+    #[arg(short, long, group = "part")]
+    quiet: bool,
+    /// Print the hashes of these services, or of all with *
+    #[arg(long, group = "part", value_name = "SERVICES", value_delimiter = ',')]
+    hash: Vec<String>,
+    /// Print the names of the services
+    #[arg(long, group = "part")]
+    services: bool,
+    /// Print the names of the volumes
+    #[arg(long, group = "part")]
+    volumes: bool,
+    /// Print the names of the networks
+    #[arg(long, group = "part")]
+    networks: bool,
+    /// Print the names of the profiles
+    #[arg(long, group = "part")]
+    profiles: bool,
+    /// Print the names of the images
+    #[arg(long, group = "part")]
+    images: bool,
+    #[command(flatten)]
+    only: Services,
+}
+
+pub(super) fn run(at: Opener<'_>, args: &Config) -> Result<(), CliError> {
+    let mut context = at.load(&args.only.names)?;
+    context.add_dependencies()?;
+    let project = &mut context.project;
+    if !args.only.names.is_empty() {
+        project.select(&context.chosen);
+    }
+    project.drop_unused();
+    let keys = |kind: &str| project.root[kind].keys().map(str::to_owned).collect::<Vec<_>>();
+    let lines: Vec<String> = match () {
+        () if args.quiet => Vec::new(),
+        () if args.services => project.start_order()?.into_iter().map(str::to_owned).collect(),
+        () if args.volumes => keys("volumes"),
+        () if args.networks => keys("networks"),
+        () if args.images => project.services().map(|(name, _)| project.image(name)).collect(),
+        () if args.profiles => {
+            let all = project.services().chain(project.disabled.entries());
+            let all = all.flat_map(|(_, service)| service["profiles"].texts().map(str::to_owned));
+            all.collect::<std::collections::BTreeSet<_>>().into_iter().collect()
+        }
+        () if !args.hash.is_empty() => {
+            let names = if args.hash == ["*"] { keys("services") } else { args.hash.clone() };
+            let hash = |name: &str| project.service(name).map(|one| compose::hash("services", one));
+            let lines = names.iter().map(|name| hash(name).map(|hash| format!("{name} {hash}")));
+            lines.collect::<Result<_, _>>()?
+        }
+        () if args.format == "json" => vec![format!("{:#}", project.to_json()).replace('$', "$$")],
+        () => vec![project.to_yaml().trim_end().to_owned()],
+    };
+    let text: String = lines.into_iter().map(|line| line + "\n").collect();
+    args.output.as_ref().map_or_else(|| print(&text), |file| Ok(std::fs::write(file, &text)?))
+}

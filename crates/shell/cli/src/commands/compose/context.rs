@@ -1,0 +1,284 @@
+//! A project together with its containers.
+//!
+//! Owns: which services a command is about, and working on them in the order of dependencies.
+//! Does not know: any command. Invariant: only containers with the project's label are seen.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use compose::container::label;
+use compose::{Node, Options, Project};
+use engine::object::ContainerSummary;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use http::Method;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value as Json;
+
+use super::Source;
+use crate::client::{Daemon, Host, ListFilters, connect};
+use crate::error::CliError;
+use crate::output::board::{Board, Progress};
+use crate::project;
+
+/// Time between two looks at containers that are waited for.
+pub(super) const POLL_PERIOD: Duration = Duration::from_millis(100);
+/// Requests at a time; each has a connection.
+pub(super) const PARALLEL_MAX: usize = 8;
+
+#[derive(Clone, Copy)]
+pub(super) struct Opener<'a> {
+    pub(super) host: &'a Host,
+    pub(super) source: &'a Source,
+}
+
+pub(super) struct Context<'a> {
+    host: &'a Host,
+    /// Idle connections: one over ssh takes long to open.
+    idle: RefCell<Vec<Daemon>>,
+    pub(super) project: Project,
+    /// The services that the command is about.
+    pub(super) chosen: BTreeSet<String>,
+    pub(super) board: Board,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Order {
+    DependenciesFirst,
+    DependentsFirst,
+}
+
+#[derive(Clone, Default, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Container(pub(super) ContainerSummary);
+
+impl Container {
+    pub(super) fn label(&self, key: &str) -> &str {
+        self.0.labels.get(key).map_or("", String::as_str)
+    }
+
+    pub(super) fn service(&self) -> &str {
+        self.label(label::SERVICE)
+    }
+
+    pub(super) fn number(&self) -> u64 {
+        self.label(label::NUMBER).parse().unwrap_or(0)
+    }
+
+    pub(super) fn is_one_off(&self) -> bool {
+        self.label(label::ONE_OFF) == "True"
+    }
+
+    /// Not one of the names that links give it.
+    pub(super) fn name(&self) -> &str {
+        let mut names = self.0.names.iter().map(|name| name.trim_start_matches('/'));
+        names.find(|name| !name.contains('/')).unwrap_or_default()
+    }
+
+    /// Its name in the progress.
+    pub(super) fn line(&self) -> String {
+        format!("container {}", self.name())
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        matches!(self.0.state.as_str(), "running" | "paused" | "restarting")
+    }
+
+    pub(super) fn path(&self, rest: &str) -> String {
+        format!("/containers/{}{rest}", self.0.id)
+    }
+}
+
+impl<'a> Opener<'a> {
+    pub(super) fn options(self, names: &[String]) -> Result<Options, CliError> {
+        let Source { file, project_name, options, .. } = self.source;
+        Ok(Options { services: names.to_vec(), ..options.find(file, project_name.as_deref())? })
+    }
+
+    /// For commands that need the files.
+    pub(super) fn load(self, names: &[String]) -> Result<Context<'a>, CliError> {
+        self.context(project::load(&self.options(names)?)?, names)
+    }
+
+    /// For commands about containers that exist. With a name and no file their labels are the
+    /// project: a file that happens to be in this folder may be another project's.
+    pub(super) async fn open(self, names: &[String]) -> Result<Context<'a>, CliError> {
+        let options = self.options(names)?;
+        let is_by_name = self.source.project_name.is_some() && self.source.file.is_empty();
+        if !is_by_name && (options.name.is_empty() || !options.files.is_empty()) {
+            return self.context(project::load(&options)?, names);
+        }
+        let mut project = Project { name: options.name, ..Project::default() };
+        for container in self.context(project.clone(), &[])?.all().await? {
+            let needs =
+                project.root.entry("services").entry(container.service()).entry("depends_on");
+            for entry in container.label(label::DEPENDS_ON).split_terminator(',') {
+                let mut parts = entry.split(':');
+                let need = needs.entry(parts.next().unwrap_or_default());
+                need.set("condition", parts.next().unwrap_or_default());
+                need.set("restart", parts.next() == Some("true"));
+                need.set("required", true);
+            }
+        }
+        self.context(project, names)
+    }
+
+    fn context(self, project: Project, names: &[String]) -> Result<Context<'a>, CliError> {
+        names.iter().try_for_each(|name| project.service(name).map(drop))?;
+        let all = project.services().map(|(name, _)| name.to_owned());
+        let chosen = all.filter(|name| names.is_empty() || names.contains(name)).collect();
+        let board = Board::new(self.source.progress);
+        Ok(Context { host: self.host, idle: RefCell::default(), project, chosen, board })
+    }
+
+    /// A board that does not redraw, for progress between other output.
+    pub(super) fn plain_board(self) -> Board {
+        let is_quiet = self.source.progress == Progress::Quiet;
+        Board::new(if is_quiet { Progress::Quiet } else { Progress::Plain })
+    }
+}
+
+impl Context<'_> {
+    pub(super) fn service(&self, name: &str) -> &Node {
+        &self.project.root["services"][name]
+    }
+
+    pub(super) fn add_dependencies(&mut self) -> Result<(), CliError> {
+        self.chosen = self.project.with_dependencies(&Vec::from_iter(self.chosen.clone()))?;
+        Ok(())
+    }
+
+    /// A connection that nobody else uses.
+    pub(super) async fn daemon(&self) -> Result<Daemon, CliError> {
+        let idle = self.idle.borrow_mut().pop();
+        if let Some(daemon) = idle { Ok(daemon) } else { connect(self.host).await }
+    }
+
+    /// Lends a connection for requests that are answered whole.
+    pub(super) async fn ask<T>(
+        &self,
+        work: impl AsyncFnOnce(&mut Daemon) -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
+        let mut daemon = self.daemon().await?;
+        let result = work(&mut daemon).await;
+        self.idle.borrow_mut().push(daemon);
+        result
+    }
+
+    pub(super) async fn get<T: DeserializeOwned + Default>(
+        &self,
+        path: &str,
+    ) -> Result<T, CliError> {
+        self.ask(async |daemon| daemon.get(path).await).await
+    }
+
+    /// `None` if there is no such object.
+    pub(super) async fn find(&self, path: &str) -> Result<Option<Json>, CliError> {
+        match self.get(path).await {
+            Err(error) if error.is_not_found() => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    pub(super) async fn post(&self, path: &str, body: &Json) -> Result<Json, CliError> {
+        self.ask(async |daemon| daemon.post(path, body).await).await
+    }
+
+    pub(super) async fn act(&self, path: &str) -> Result<(), CliError> {
+        self.ask(async |daemon| daemon.act(Method::POST, path).await).await
+    }
+
+    /// An object that is gone already is no error.
+    pub(super) async fn delete(&self, path: &str) -> Result<(), CliError> {
+        let result = self.ask(async |daemon| daemon.act(Method::DELETE, path).await).await;
+        result.or_else(|error| if error.is_not_found() { Ok(()) } else { Err(error) })
+    }
+
+    pub(super) fn filters(&self) -> ListFilters {
+        ListFilters::labelled(format!("{}={}", label::PROJECT, self.project.name))
+    }
+
+    async fn list(&self, mut filters: ListFilters) -> Result<Vec<Container>, CliError> {
+        // An image that Compose built has the project's label, and passes it to any container.
+        filters.add("label", label::HASH);
+        let mut all: Vec<Container> = self.get(&filters.of("/containers/json?all=1")).await?;
+        all.sort_by_cached_key(|one| (one.service().to_owned(), one.number()));
+        Ok(all)
+    }
+
+    /// With orphans and the containers of `run`.
+    pub(super) async fn all(&self) -> Result<Vec<Container>, CliError> {
+        self.list(self.filters()).await
+    }
+
+    /// The replicas of one service, by number.
+    pub(super) async fn replicas(&self, service: &str) -> Result<Vec<Container>, CliError> {
+        let mut filters = self.filters();
+        filters.add("label", format!("{}={service}", label::SERVICE));
+        filters.add("label", format!("{}=False", label::ONE_OFF));
+        self.list(filters).await
+    }
+
+    /// The replicas of the chosen services.
+    pub(super) async fn containers(&self) -> Result<Vec<Container>, CliError> {
+        let mut all = self.all().await?;
+        all.retain(|one| !one.is_one_off() && self.chosen.contains(one.service()));
+        Ok(all)
+    }
+
+    /// The running replica with this number, or the first one.
+    pub(super) async fn running(
+        &self,
+        service: &str,
+        index: Option<u64>,
+    ) -> Result<Container, CliError> {
+        let mut all = self.replicas(service).await?.into_iter().filter(Container::is_active);
+        all.find(|one| index.is_none_or(|index| one.number() == index)).ok_or_else(|| {
+            let which = index.map(|index| format!(" as container {index}")).unwrap_or_default();
+            CliError::failed(format!("service \"{service}\" is not running{which}"))
+        })
+    }
+
+    /// Works on the chosen services side by side, as far as the order allows. After a failure no
+    /// further one begins.
+    pub(super) async fn in_order(
+        &self,
+        order: Order,
+        work: impl AsyncFn(&str) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        let needs = |one: &str, other: &str| self.service(one)["depends_on"][other].is_given();
+        let mut waiting: BTreeSet<&str> = self.chosen.iter().map(String::as_str).collect();
+        let (mut unfinished, mut running) = (waiting.clone(), FuturesUnordered::new());
+        let (work, mut result) = (&work, Ok(()));
+        loop {
+            let is_free = |name: &&str| {
+                !unfinished.iter().any(|other| match order {
+                    Order::DependenciesFirst => needs(name, other),
+                    Order::DependentsFirst => needs(other, name),
+                })
+            };
+            let mut free: Vec<&str> = waiting.extract_if(.., is_free).collect();
+            // Labels of different ages may form a cycle.
+            if free.is_empty() && running.is_empty() {
+                free.extend(waiting.pop_first());
+            }
+            running.extend(free.into_iter().map(|name| async move { (name, work(name).await) }));
+            let Some((name, ended)) = running.next().await else { return result };
+            unfinished.remove(name);
+            result = result.and(ended);
+            waiting.retain(|_| result.is_ok());
+        }
+    }
+}
+
+/// Works on several things at a time, and on all of them though one fails.
+pub(super) async fn each<T>(
+    items: impl IntoIterator<Item = T>,
+    work: impl AsyncFn(T) -> Result<(), CliError>,
+) -> Result<(), CliError> {
+    let results =
+        futures::stream::iter(items).map(|item| work(item)).buffer_unordered(PARALLEL_MAX);
+    results.collect::<Vec<_>>().await.into_iter().collect()
+}

@@ -1,0 +1,225 @@
+//! Commands that stop, start and remove the containers of a project.
+//!
+//! Owns: their options, and what `down` removes. Does not know: hooks.
+//! Invariant: volumes go only with `--volumes`, and never external ones or another project's.
+
+use compose::Node;
+use engine::escaped;
+use serde_json::Value as Json;
+use types::ErrorCode;
+
+use super::Services;
+use super::context::{Container, Context, Opener, Order, each};
+use crate::commands::session::ended_with;
+use crate::error::CliError;
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Stop {
+    /// Seconds until a container is killed
+    #[arg(short, long, value_name = "SECONDS")]
+    pub(super) timeout: Option<i64>,
+    #[command(flatten)]
+    pub(super) services: Services,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Down {
+    /// Also remove the project's volumes, and anonymous ones
+    #[arg(short, long)]
+    volumes: bool,
+    /// Also remove containers of services that the files do not have any more
+    #[arg(long)]
+    remove_orphans: bool,
+    /// Also remove images: all, or those of services without `image`
+    #[arg(long, value_name = "WHICH", value_parser = ["all", "local"])]
+    rmi: Option<String>,
+    #[command(flatten)]
+    stop: Stop,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Restart {
+    /// Leave out the services that depend on these with `restart: true`
+    #[arg(long)]
+    no_deps: bool,
+    #[command(flatten)]
+    stop: Stop,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Kill {
+    /// Name or number of the signal
+    #[arg(short, long, default_value = "SIGKILL")]
+    signal: String,
+    #[command(flatten)]
+    services: Services,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Rm {
+    /// Do not ask
+    #[arg(short, long)]
+    force: bool,
+    /// Stop running containers first
+    #[arg(short, long)]
+    stop: bool,
+    /// Also remove their anonymous volumes
+    #[arg(short, long)]
+    volumes: bool,
+    #[command(flatten)]
+    services: Services,
+}
+
+pub(super) async fn start(at: Opener<'_>, services: &Services) -> Result<(), CliError> {
+    let mut context = at.open(&services.names).await?;
+    if context.containers().await?.is_empty() {
+        return Err(CliError::failed("no container to start").hint("`shoal compose up` makes them"));
+    }
+    context.add_dependencies()?;
+    context.start().await
+}
+
+pub(super) async fn restart(at: Opener<'_>, args: &Restart) -> Result<(), CliError> {
+    let mut context = at.open(&args.stop.services.names).await?;
+    context.add_dependents(|need| !args.no_deps && need["restart"].is_set());
+    let service = async |name: &str| {
+        let replicas = context.replicas(name).await?;
+        context.until_dependencies(name, &replicas).await?;
+        each(&replicas, async |one| context.restart_container(one, args.stop.timeout).await).await
+    };
+    context.in_order(Order::DependenciesFirst, service).await
+}
+
+pub(super) async fn kill(at: Opener<'_>, args: &Kill) -> Result<(), CliError> {
+    at.open(&args.services.names).await?.signal(&args.signal).await
+}
+
+pub(super) async fn pause(at: Opener<'_>, services: &Services) -> Result<(), CliError> {
+    let context = at.open(&services.names).await?;
+    context.tell(|one| one.0.state == "running", "/pause", ("Pausing", "Paused")).await
+}
+
+pub(super) async fn unpause(at: Opener<'_>, services: &Services) -> Result<(), CliError> {
+    let context = at.open(&services.names).await?;
+    context.tell(|one| one.0.state == "paused", "/unpause", ("Unpausing", "Unpaused")).await
+}
+
+pub(super) async fn wait(at: Opener<'_>, services: &Services) -> Result<(), CliError> {
+    let context = at.open(&services.names).await?;
+    match context.containers().await? {
+        all if all.is_empty() => Err(CliError::failed("no container to wait for")),
+        all => ended_with(context.exit_code(&all).await?),
+    }
+}
+
+pub(super) async fn rm(at: Opener<'_>, args: &Rm) -> Result<(), CliError> {
+    let context = at.open(&args.services.names).await?;
+    let mut all = context.containers().await?;
+    all.retain(|one| args.stop || !one.is_active());
+    let names = all.iter().map(Container::name).collect::<Vec<_>>().join(", ");
+    if all.is_empty() {
+        return crate::commands::print_line("No stopped containers");
+    }
+    if !args.force && !crate::commands::confirmed(&format!("This will remove {names}."))? {
+        return Ok(());
+    }
+    context.remove(&all, None, &format!("v={}", args.volumes)).await
+}
+
+pub(super) async fn down(at: Opener<'_>, args: &Down) -> Result<(), CliError> {
+    let mut context = at.open(&args.stop.services.names).await?;
+    let (timeout, query) = (args.stop.timeout, format!("v={}", args.volumes));
+    context.add_dependents(Node::is_given);
+    let mut all = context.all().await?;
+    all.retain(|one| !one.is_one_off() || args.remove_orphans);
+    context.remove(&all, timeout, &query).await?;
+    if args.remove_orphans {
+        let remove = async |one: Container| context.remove_container(&one, timeout, &query).await;
+        each(context.orphans().await?, remove).await?;
+    }
+    let mut used = context.project.clone();
+    used.select(&context.chosen);
+    used.drop_unused();
+    // Without files, only the labels say what is the project's.
+    let takes_all = used.files.is_empty() && args.stop.services.names.is_empty();
+    for kind in ["networks"].into_iter().chain(args.volumes.then_some("volumes")) {
+        let listed: Json = context.get(&context.filters().of(&format!("/{kind}"))).await?;
+        let listed = listed.get("Volumes").unwrap_or(&listed).as_array().into_iter().flatten();
+        for name in listed.filter_map(|one| one["Name"].as_str()) {
+            let mut own = used.root[kind].entries().filter(|(_, one)| !one["external"].is_set());
+            if takes_all || own.any(|(_, one)| one["name"].text() == name) {
+                context.remove_unused(kind, name).await?;
+            }
+        }
+    }
+    for (name, service) in used.services() {
+        if args.rmi.as_deref().is_some_and(|which| which == "all" || !service["image"].is_set()) {
+            context.remove_unused("images", &used.image(name)).await?;
+        }
+    }
+    Ok(())
+}
+
+impl Context<'_> {
+    /// Chooses also the services that depend on chosen ones in this way.
+    fn add_dependents(&mut self, counts: impl Fn(&Node) -> bool) {
+        for name in self.project.start_order().unwrap_or_default() {
+            let needs = &self.project.root["services"][name]["depends_on"];
+            if needs.entries().any(|(other, need)| self.chosen.contains(other) && counts(need)) {
+                self.chosen.insert(name.to_owned());
+            }
+        }
+    }
+
+    /// Removes those of `all` that belong to chosen services, dependents first.
+    async fn remove(
+        &self,
+        all: &[Container],
+        timeout: Option<i64>,
+        query: &str,
+    ) -> Result<(), CliError> {
+        let service = async |name: &str| {
+            let own = all.iter().filter(|one| one.service() == name);
+            each(own, async |one| self.remove_container(one, timeout, query).await).await
+        };
+        self.in_order(Order::DependentsFirst, service).await
+    }
+
+    async fn remove_unused(&self, kind: &str, name: &str) -> Result<(), CliError> {
+        let word = match self.delete(&format!("/{kind}/{}", escaped(name))).await {
+            Err(CliError {
+                code: Some(ErrorCode::Conflict | ErrorCode::PermissionDenied), ..
+            }) => "Kept: still in use",
+            result => result.map(|()| "Removed")?,
+        };
+        self.board.done(&format!("{} {name}", kind.trim_end_matches('s')), word);
+        Ok(())
+    }
+
+    pub(super) async fn signal(&self, signal: &str) -> Result<(), CliError> {
+        let action = format!("/kill?signal={}", escaped(signal));
+        self.tell(Container::is_active, &action, ("Killing", "Killed")).await
+    }
+
+    async fn tell(
+        &self,
+        is_meant: fn(&Container) -> bool,
+        action: &str,
+        words: (&str, &str),
+    ) -> Result<(), CliError> {
+        let tell = async |one: Container| {
+            self.board.step(&one.line(), words, self.act(&one.path(action))).await
+        };
+        each(self.containers().await?.into_iter().filter(is_meant), tell).await
+    }
+
+    /// Waits for all of them. Returns the first code that is not 0.
+    pub(super) async fn exit_code(&self, containers: &[Container]) -> Result<i32, CliError> {
+        let mut first = 0;
+        for one in containers {
+            let code = self.post(&one.path("/wait"), &Json::Null).await?["StatusCode"].as_i64();
+            first = if first == 0 { code.unwrap_or(1) as i32 } else { first };
+        }
+        Ok(first)
+    }
+}

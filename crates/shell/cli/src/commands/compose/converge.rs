@@ -1,0 +1,300 @@
+//! Bringing the containers of services to what the files say.
+//!
+//! Owns: which containers are made, replaced and removed. Does not know: how they start.
+//! Invariant: a replacement is made before the old container goes, and inherits its anonymous
+//! volumes. A replacement that was interrupted is finished by the next run.
+
+use compose::container::{self, Replica, label};
+use compose::{Node, Target};
+use engine::escaped;
+use serde_json::{Value as Json, json};
+
+use super::context::{Container, Context, Order, each};
+use crate::error::CliError;
+use crate::project::{read_file, refuse};
+
+#[derive(clap::Args, Debug, Default)]
+pub(super) struct Policy {
+    /// Replace containers though nothing has changed
+    #[arg(long)]
+    force_recreate: bool,
+    /// Replace no container
+    #[arg(long, conflicts_with_all = ["force_recreate", "renew_anon_volumes"])]
+    pub(super) no_recreate: bool,
+    /// Replace containers, and give them empty anonymous volumes
+    #[arg(short = 'V', long)]
+    renew_anon_volumes: bool,
+    /// Remove containers of services that the files do not have any more
+    #[arg(long)]
+    remove_orphans: bool,
+    /// When to pull images, instead of `pull_policy`
+    #[arg(long, value_name = "WHEN", value_parser = ["always", "missing", "never"])]
+    pull: Option<String>,
+    /// Number of containers of a service
+    #[arg(long, value_name = "SERVICE=NUMBER", value_parser = parse_scale)]
+    pub(super) scale: Vec<(String, u64)>,
+    /// Seconds until a container that is stopped is killed
+    #[arg(short, long, value_name = "SECONDS")]
+    pub(super) timeout: Option<i64>,
+    // Scripts for docker have these two; both describe the only behaviour here.
+    #[arg(long, hide = true)]
+    no_build: bool,
+    #[arg(long, hide = true)]
+    quiet_pull: bool,
+}
+
+pub(super) fn parse_scale(text: &str) -> Result<(String, u64), &'static str> {
+    let pair =
+        text.split_once('=').and_then(|(name, count)| Some((name.into(), count.parse().ok()?)));
+    pair.ok_or("write SERVICE=NUMBER")
+}
+
+/// A service with the ids of the containers and the image that it refers to.
+pub(super) struct Template<'a> {
+    name: &'a str,
+    pub(super) service: Node,
+    image_id: String,
+    links: Vec<String>,
+}
+
+impl Context<'_> {
+    /// Checks the chosen services, and gets all that their containers need.
+    pub(super) async fn prepare(&self, policy: &Policy) -> Result<(), CliError> {
+        let mut used = self.project.clone();
+        used.select(&self.chosen);
+        used.drop_unused();
+        let fault = |(name, service): (&str, &Node)| {
+            let replica = Replica { service: name, name, number: None, image_id: "", links: &[] };
+            let request = container::request(&used, service, replica, &read_file);
+            request.and(container::inline_files(&used, service)).and(self.count(name, policy)).err()
+        };
+        let unknown = policy.scale.iter().filter_map(|(name, _)| used.service(name).err());
+        refuse(
+            &used,
+            Target::Containers,
+            used.services().filter_map(fault).chain(unknown).collect(),
+        )?;
+        self.ensure_images(policy.pull.as_deref()).await?;
+        self.ensure_resources(&used).await?;
+        let orphans = self.orphans().await?;
+        if policy.remove_orphans {
+            each(&orphans, async |one| self.remove_container(one, policy.timeout, "").await)
+                .await?;
+        } else if !orphans.is_empty() {
+            let names = orphans.iter().map(Container::name).collect::<Vec<_>>().join(", ");
+            self.board.warn(&format!("orphan containers: {names}; --remove-orphans removes them"));
+        }
+        Ok(())
+    }
+
+    /// Containers of services that the files do not have, and those of `run` that have ended.
+    pub(super) async fn orphans(&self) -> Result<Vec<Container>, CliError> {
+        let is_known =
+            |name: &str| self.service(name).is_given() || self.project.disabled[name].is_given();
+        let mut all = self.all().await?;
+        all.retain(|one| !is_known(one.service()) || (one.is_one_off() && one.0.state == "exited"));
+        Ok(all)
+    }
+
+    fn count(&self, name: &str, policy: &Policy) -> Result<u64, compose::Error> {
+        let asked =
+            policy.scale.iter().rfind(|(service, _)| service == name).map(|(_, count)| *count);
+        let (count, service) =
+            (asked.or(self.project.replicas(name)).unwrap_or(1), self.service(name));
+        if count > 1 && service["container_name"].is_set() {
+            return Err(service["container_name"].error("several replicas cannot share one name"));
+        }
+        if count > REPLICAS_MAX {
+            return Err(service.error(format!("at most {REPLICAS_MAX} replicas run on one node")));
+        }
+        Ok(count)
+    }
+
+    /// `named` are the services of the command line: only they are replaced by force.
+    pub(super) async fn converge(&self, policy: &Policy, named: &[String]) -> Result<(), CliError> {
+        let service = async |name: &str| {
+            let (count, mut old) = (self.count(name, policy)? as usize, self.settled(name).await?);
+            let surplus = old.split_off(count.min(old.len()));
+            each(&surplus, async |one| self.remove_container(one, policy.timeout, "").await)
+                .await?;
+            if count == 0 {
+                return Ok(());
+            }
+            let template = self.template(name).await?;
+            let next = old.last().map_or(1, |last| last.number() + 1);
+            let new = (next..).take(count - old.len());
+            let is_named = named.is_empty() || named.iter().any(|one| one == name);
+            let is_forced = is_named && (policy.force_recreate || policy.renew_anon_volumes);
+            old.retain(|one| {
+                !policy.no_recreate && (is_forced || self.has_changed(&template, one))
+            });
+            if !old.is_empty() {
+                self.stop_dependents(name, policy.timeout).await?;
+            }
+            let inherits = !(is_named && policy.renew_anon_volumes);
+            let replace = async |one: &Container| {
+                let mut body =
+                    self.body(&template, &self.name_of(name, one.number()), Some(one.number()))?;
+                if inherits {
+                    inherit_volumes(&mut body, one);
+                }
+                let replaced = self.replace(one, &body, policy.timeout);
+                self.board.step(&one.line(), ("Recreating", "Recreated"), replaced).await
+            };
+            each(&old, replace).await?;
+            let create = async |number| {
+                let container = self.name_of(name, number);
+                let body = self.body(&template, &container, Some(number))?;
+                let (line, made) =
+                    (format!("container {container}"), self.create(name, &container, &body));
+                self.board.step(&line, ("Creating", "Created"), made).await.map(drop)
+            };
+            each(new, create).await
+        };
+        self.in_order(Order::DependenciesFirst, service).await
+    }
+
+    fn name_of(&self, service: &str, number: u64) -> String {
+        match self.service(service)["container_name"].text() {
+            "" => format!("{}-{service}-{number}", self.project.name),
+            name => name.to_owned(),
+        }
+    }
+
+    /// The replicas, after those with the passing name of a replacement are removed or renamed.
+    async fn settled(&self, service: &str) -> Result<Vec<Container>, CliError> {
+        let (all, mut is_changed) = (self.replicas(service).await?, false);
+        for one in &all {
+            let name = self.name_of(service, one.number());
+            let Some((old, _)) =
+                one.name().split_once('_').filter(|(id, rest)| id.len() == 12 && *rest == name)
+            else {
+                continue;
+            };
+            match all.iter().any(|other| other.0.id.starts_with(old) || other.name() == name) {
+                true => self.remove_container(one, None, "").await?,
+                false => self.act(&one.path(&format!("/rename?name={}", escaped(&name)))).await?,
+            }
+            is_changed = true;
+        }
+        if is_changed { self.replicas(service).await } else { Ok(all) }
+    }
+
+    pub(super) async fn template<'a>(&self, name: &'a str) -> Result<Template<'a>, CliError> {
+        let (mut service, mut links) = (self.service(name).clone(), Vec::new());
+        let first_of = async |other: &str| {
+            let first = self.replicas(other).await?.into_iter().next().map(|one| one.0.id);
+            first.ok_or_else(|| CliError::failed(format!("{name} needs a container of {other}")))
+        };
+        for key in ["network_mode", "ipc", "pid"] {
+            if let Some(other) = service[key].text().strip_prefix("service:") {
+                service.set(key, format!("container:{}", first_of(other).await?));
+            }
+        }
+        for source in service.entry("volumes_from").children_mut() {
+            let text = source.text();
+            let (other, mode) = text.split_at(text.find(':').unwrap_or(text.len()));
+            source.value = match text.strip_prefix("container:") {
+                Some(container) => container.into(),
+                None => (first_of(other).await? + mode).into(),
+            };
+        }
+        for link in service["links"].texts() {
+            let (other, alias) = link.split_once(':').unwrap_or((link, link));
+            links.extend(
+                self.replicas(other).await?.iter().map(|one| format!("{}:{alias}", one.name())),
+            );
+        }
+        let image_id = self.image_id(&self.project.image(name)).await?.unwrap_or_default();
+        Ok(Template { name, service, image_id, links })
+    }
+
+    pub(super) fn body(
+        &self,
+        template: &Template<'_>,
+        name: &str,
+        number: Option<u64>,
+    ) -> Result<Json, CliError> {
+        let Template { image_id, links, .. } = template;
+        let replica = Replica { service: template.name, name, number, image_id, links };
+        Ok(container::request(&self.project, &template.service, replica, &read_file)?)
+    }
+
+    fn has_changed(
+        &self,
+        Template { service, image_id, .. }: &Template<'_>,
+        old: &Container,
+    ) -> bool {
+        let name = |kind: &str, key: &str| self.project.root[kind][key]["name"].text();
+        let has_network =
+            |key| old.0.network_settings["Networks"].get(name("networks", key)).is_some();
+        let volumes =
+            service["volumes"].items().iter().filter(|one| one["type"].text() == "volume");
+        let mut volumes = volumes.map(|one| name("volumes", one["source"].text()));
+        old.label(label::HASH) != container::config_hash(service)
+            || old.0.image_id != *image_id
+            || !service["networks"].keys().all(has_network)
+            || !volumes
+                .all(|name| name.is_empty() || old.0.mounts.iter().any(|one| one["Name"] == name))
+    }
+
+    /// Stops the services that say `restart: true` of this one; `up` starts them again.
+    async fn stop_dependents(&self, name: &str, timeout: Option<i64>) -> Result<(), CliError> {
+        let mut all = self.containers().await?;
+        all.retain(|one| self.service(one.service())["depends_on"][name]["restart"].is_set());
+        each(&all, async |one| self.stop_container(one, timeout).await).await
+    }
+
+    /// Returns the new container's path in the API.
+    pub(super) async fn create(
+        &self,
+        service: &str,
+        name: &str,
+        body: &Json,
+    ) -> Result<String, CliError> {
+        let platform = escaped(self.service(service)["platform"].text());
+        let path = format!("/containers/create?name={}&platform={platform}", escaped(name));
+        let made = self.post(&path, body).await?;
+        let warnings = made["Warnings"].as_array().into_iter().flatten().filter_map(Json::as_str);
+        warnings.for_each(|text| self.board.warn(&format!("{service}: {text}")));
+        Ok(format!("/containers/{}", made["Id"].as_str().unwrap_or_default()))
+    }
+
+    async fn replace(
+        &self,
+        old: &Container,
+        body: &Json,
+        timeout: Option<i64>,
+    ) -> Result<(), CliError> {
+        let name = self.name_of(old.service(), old.number());
+        let new = self.create(old.service(), &format!("{:.12}_{name}", old.0.id), body).await?;
+        self.stop_container(old, timeout).await?;
+        self.delete(&old.path("?force=1")).await?;
+        self.act(&format!("{new}/rename?name={}", escaped(&name))).await
+    }
+}
+
+/// Mounts the old container's anonymous volumes, the image's too, where the service names no other.
+fn inherit_volumes(body: &mut Json, old: &Container) {
+    let host = &mut body["HostConfig"];
+    let mut mounts = host["Mounts"].as_array().cloned().unwrap_or_default();
+    for volume in old.0.mounts.iter().filter(|one| one["Type"] == "volume") {
+        let [name, target] =
+            ["Name", "Destination"].map(|key| volume[key].as_str().unwrap_or_default());
+        let is_anonymous = name.len() == 64 && name.bytes().all(|digit| digit.is_ascii_hexdigit());
+        match mounts.iter_mut().find(|mount| mount["Target"] == target) {
+            Some(mount) if mount["Type"] == "volume" && mount["Source"].is_null() => {
+                mount["Source"] = json!(name);
+            }
+            None if is_anonymous && host["Tmpfs"].get(target).is_none() => {
+                let read_only = volume["RW"] == false;
+                mounts.push(json!({ "Source": name, "Target": target, "ReadOnly": read_only }));
+            }
+            _ => {}
+        }
+    }
+    host["Mounts"] = json!(mounts);
+}
+
+/// The addresses of a network that gets its subnet by default.
+const REPLICAS_MAX: u64 = 4_000;

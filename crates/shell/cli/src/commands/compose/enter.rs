@@ -1,0 +1,245 @@
+//! `compose exec`, `run` and `cp`.
+//!
+//! Owns: choosing the container, and the changes that `run` makes to a service.
+//! Does not know: terminals and archives; the commands for containers do.
+
+use std::io::{IsTerminal, stdin, stdout};
+
+use compose::Node;
+use serde_json::{Value as Json, json};
+
+use super::context::{Container, Context, Opener};
+use super::converge::Policy;
+use crate::commands::container::attach::Foreground;
+use crate::commands::session::{ALL_SIGNALS, ended_with, window};
+use crate::commands::{copy, exec, print_line};
+use crate::create::Streams;
+use crate::detach_keys::DetachKeys;
+use crate::error::CliError;
+
+/// Options that `exec` and `run` share.
+#[derive(clap::Args, Debug)]
+struct Program {
+    /// Run it in the background
+    #[arg(short, long)]
+    detach: bool,
+    /// Keys that leave it running
+    #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q")]
+    detach_keys: DetachKeys,
+    /// Variable of its environment
+    #[arg(short, long, value_name = "NAME=VALUE")]
+    env: Vec<String>,
+    /// Give it no terminal, though this command has one
+    #[arg(short = 'T', long, alias = "no-TTY")]
+    no_tty: bool,
+    /// User that it runs as
+    #[arg(short, long)]
+    user: Option<String>,
+    /// Folder that it runs in
+    #[arg(short, long, value_name = "FOLDER")]
+    workdir: Option<String>,
+    // Both are the default; people type them out of habit.
+    #[arg(short, long, hide = true, num_args = 0..=1, require_equals = true)]
+    #[arg(default_missing_value = "true")]
+    interactive: Option<bool>,
+    #[arg(short, long, hide = true)]
+    tty: bool,
+    /// The service, then the program and its arguments
+    #[arg(value_name = "SERVICE", required = true, trailing_var_arg = true)]
+    words: Vec<String>,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Exec {
+    /// Number of the replica
+    #[arg(long, value_name = "NUMBER")]
+    index: Option<u64>,
+    /// Give it all capabilities
+    #[arg(long)]
+    privileged: bool,
+    #[command(flatten)]
+    program: Program,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Run {
+    /// Remove the container when it ends
+    #[arg(long)]
+    rm: bool,
+    /// Name of the container
+    #[arg(long)]
+    name: Option<String>,
+    /// Do not start the services that it depends on
+    #[arg(long)]
+    no_deps: bool,
+    /// Program instead of the service's entrypoint
+    #[arg(long, value_name = "COMMAND")]
+    entrypoint: Option<String>,
+    /// Label of the container
+    #[arg(short, long, value_name = "KEY=VALUE")]
+    label: Vec<String>,
+    /// Publish a port
+    #[arg(short, long, value_name = "PORT")]
+    publish: Vec<String>,
+    /// Publish the ports of the service
+    #[arg(short = 'P', long)]
+    service_ports: bool,
+    /// Mount a folder or a volume
+    #[arg(short, long, value_name = "SOURCE:TARGET")]
+    volume: Vec<String>,
+    /// Add a capability
+    #[arg(long, value_name = "NAME")]
+    cap_add: Vec<String>,
+    /// Drop a capability
+    #[arg(long, value_name = "NAME")]
+    cap_drop: Vec<String>,
+    /// Let it answer to the names of the service
+    #[arg(long)]
+    use_aliases: bool,
+    #[command(flatten)]
+    program: Program,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Copy {
+    /// Number of the replica; by default files go to all, and come from the first
+    #[arg(long, value_name = "NUMBER")]
+    index: Option<u64>,
+    /// Keep the owners of the files
+    #[arg(short, long)]
+    archive: bool,
+    /// Follow a link at the source
+    #[arg(short = 'L', long)]
+    follow_link: bool,
+    /// PATH, or SERVICE:PATH
+    from: String,
+    /// SERVICE:PATH, or PATH
+    to: String,
+}
+
+impl Program {
+    fn streams(&self) -> Streams {
+        let tty = !self.no_tty && stdin().is_terminal() && stdout().is_terminal();
+        Streams { stdin: self.interactive != Some(false), stdout: true, stderr: true, tty }
+    }
+}
+
+pub(super) async fn exec(
+    at: Opener<'_>,
+    Exec { index, privileged, program }: Exec,
+) -> Result<(), CliError> {
+    let (service, command) = program.words.split_at(1);
+    if command.is_empty() {
+        return Err(CliError::usage("COMMAND", "name the program after the service"));
+    }
+    let (context, streams) = (at.open(service).await?, program.streams());
+    let args = exec::Exec {
+        container: context.running(&service[0], index).await?.0.id,
+        command: command.to_vec(),
+        detach: program.detach,
+        detach_keys: program.detach_keys,
+        env: program.env,
+        env_file: Vec::new(),
+        interactive: streams.stdin && !program.detach,
+        privileged,
+        tty: streams.tty,
+        user: program.user.unwrap_or_default(),
+        workdir: program.workdir.unwrap_or_default(),
+    };
+    exec::exec(&mut context.daemon().await?, &args).await
+}
+
+pub(super) async fn run(at: Opener<'_>, args: &Run) -> Result<(), CliError> {
+    let (program, service) = (&args.program, &args.program.words[0]);
+    let (mut context, policy) = (at.load(&program.words[..1])?, Policy::default());
+    override_service(&mut context, args)?;
+    if !args.no_deps {
+        context.add_dependencies()?;
+    }
+    context.prepare(&policy).await?;
+    context.chosen.remove(service);
+    context.converge(&policy, &[]).await?;
+    context.start().await?;
+    context.until_dependencies(service, &[]).await?;
+    context.board = at.plain_board();
+    let seed = u128::from(crate::commands::now().0) << 64 | u128::from(std::process::id());
+    let slug = base::IdSource::new(seed).mint().as_u128();
+    let slug = (slug ^ slug >> 64) as u64 >> 16;
+    let name = format!("{}-{service}-run-{slug:012x}", context.project.name);
+    let name = args.name.clone().unwrap_or(name);
+    let path = context.create(service, &name, &one_off(&context, args, &name).await?).await?;
+    context.copy_inline_files(service, &path).await?;
+    if program.detach {
+        context.act(&format!("{path}/start")).await?;
+        return print_line(name);
+    }
+    let (streams, keys) = (program.streams(), &program.detach_keys);
+    let foreground =
+        Foreground { path: &path, streams, keys, signals: ALL_SIGNALS, auto_remove: args.rm };
+    ended_with(foreground.start(&mut context.daemon().await?).await?)
+}
+
+/// Treats the options as one more file.
+fn override_service(context: &mut Context<'_>, args: &Run) -> Result<(), CliError> {
+    let (program, project) = (&args.program, &mut context.project);
+    let (service, command) = (&program.words[0], &program.words[1..]);
+    let mut fields = json!({
+        "environment": program.env, "labels": args.label, "ports": args.publish,
+        "volumes": args.volume, "cap_add": args.cap_add, "cap_drop": args.cap_drop,
+        "user": program.user, "working_dir": program.workdir,
+    });
+    if let Some(entrypoint) = &args.entrypoint {
+        fields["entrypoint"] = json!(entrypoint);
+    }
+    if args.entrypoint.is_some() || !command.is_empty() {
+        fields["command"] = json!(command);
+    }
+    if !args.service_ports {
+        *project.root.entry("services").entry(service).entry("ports") = Node::default();
+    }
+    let here = std::env::current_dir()?;
+    Ok(project.override_service(service, &fields, &here.to_string_lossy())?)
+}
+
+async fn one_off(context: &Context<'_>, args: &Run, name: &str) -> Result<Json, CliError> {
+    let (template, streams) =
+        (context.template(&args.program.words[0]).await?, args.program.streams());
+    let mut body = context.body(&template, name, None)?;
+    if args.use_aliases {
+        body["NetworkingConfig"] =
+            context.body(&template, name, Some(1))?["NetworkingConfig"].take();
+    }
+    for key in ["AttachStdin", "OpenStdin", "StdinOnce"] {
+        body[key] = json!(streams.stdin);
+    }
+    body["Tty"] = json!(streams.tty);
+    let host = &mut body["HostConfig"];
+    (host["AutoRemove"], host["RestartPolicy"]) = (json!(args.rm), Json::Null);
+    host["ConsoleSize"] = json!(window());
+    Ok(body)
+}
+
+pub(super) async fn copy(at: Opener<'_>, args: &Copy) -> Result<(), CliError> {
+    let [from, to] = [&args.from, &args.to]
+        .map(|text| text.split_once(':').filter(|_| !text.starts_with(['/', '.'])));
+    let wrong = || CliError::usage("cp", "write SERVICE:PATH for exactly one of the two");
+    let (service, path) = from.xor(to).ok_or_else(wrong)?;
+    let context = at.open(&[service.to_owned()]).await?;
+    let mut all: Vec<Container> = context.replicas(service).await?;
+    all.retain(|one| args.index.is_none_or(|index| one.number() == index));
+    all.truncate(if from.is_some() { 1 } else { usize::MAX });
+    if all.is_empty() {
+        return Err(CliError::failed(format!("no container found for service \"{service}\"")));
+    }
+    if args.from == "-" && all.len() > 1 {
+        return Err(CliError::usage("--index", "the standard input goes to one replica: name it"));
+    }
+    for one in all {
+        let inside = format!("{}:{path}", one.name());
+        let (from, to) =
+            if from.is_some() { (inside, args.to.clone()) } else { (args.from.clone(), inside) };
+        let args = copy::Copy { archive: args.archive, follow_link: args.follow_link, from, to };
+        copy::run(&mut context.daemon().await?, &args).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,253 @@
+//! The output of a project's containers, line by line with their names.
+//!
+//! Owns: following containers over restarts, and new ones. Does not know: why they end.
+//! Invariant: each line is printed once and whole: positions are times of the daemon's clock.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+
+use base::time::{parse_rfc3339_ns, rfc3339_ns};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use http::Method;
+use serde_json::Value as Json;
+use types::ErrorCode;
+
+use super::Services;
+use super::context::{Container, Context, Opener, POLL_PERIOD};
+use crate::commands::container::logs::Output;
+use crate::commands::logs::{moment, tail};
+use crate::commands::print_line;
+use crate::error::CliError;
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Logs {
+    /// Go on until all containers have ended
+    #[arg(short, long)]
+    follow: bool,
+    /// So many of the last lines of each container
+    #[arg(short = 'n', long, default_value = "all", value_name = "LINES")]
+    tail: String,
+    /// Lines since a time, or since a while such as 10m
+    #[arg(long, value_name = "TIME")]
+    since: Option<String>,
+    /// Lines until a time
+    #[arg(long, value_name = "TIME", conflicts_with = "follow")]
+    until: Option<String>,
+    /// Only the replica with this number
+    #[arg(long, value_name = "NUMBER")]
+    index: Option<u64>,
+    /// The same as --timestamps
+    #[arg(short = 't')]
+    times: bool,
+    #[command(flatten)]
+    look: Look,
+    #[command(flatten)]
+    services: Services,
+}
+
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub(super) struct Look {
+    /// Show the time of each line
+    #[arg(long)]
+    timestamps: bool,
+    /// Leave out the names of containers
+    #[arg(long)]
+    no_log_prefix: bool,
+    /// Use no colours
+    #[arg(long)]
+    no_color: bool,
+}
+
+pub(super) struct Follower<'a> {
+    context: &'a Context<'a>,
+    look: Look,
+    /// Services whose lines are printed.
+    shown: BTreeSet<String>,
+    index: Option<u64>,
+    /// The query for a container that has no position yet.
+    first_query: String,
+    width: Cell<usize>,
+    positions: RefCell<BTreeMap<String, Position>>,
+}
+
+#[derive(Clone, Default)]
+struct Position {
+    /// Time of the last line that was printed.
+    line_ns: Option<u64>,
+    /// `FinishedAt` of the last end that was told.
+    end: Json,
+}
+
+pub(super) async fn run(at: Opener<'_>, args: &Logs) -> Result<(), CliError> {
+    tail(&args.tail)?;
+    let context = at.open(&args.services.names).await?;
+    let look = Look { timestamps: args.times || args.look.timestamps, ..args.look };
+    let mut follower = Follower::new(&context, look, context.chosen.clone());
+    let time = |name, text: &Option<String>| moment(name, text.as_deref().unwrap_or_default());
+    let (since, until) = (time("since", &args.since)?, time("until", &args.until)?);
+    (follower.index, follower.first_query) =
+        (args.index, format!("tail={}{since}{until}", args.tail));
+    if args.follow {
+        return follower.follow(&Cell::new(true), &|_, _| ()).await;
+    }
+    for container in follower.containers().await? {
+        follower.print(&container, "").await?;
+    }
+    Ok(())
+}
+
+impl<'a> Follower<'a> {
+    fn new(context: &'a Context<'a>, look: Look, shown: BTreeSet<String>) -> Self {
+        let (index, first_query, width, positions) = Default::default();
+        Self { context, look, shown, index, first_query, width, positions }
+    }
+
+    /// Leaves out the lines and ends of the past.
+    pub(super) async fn from_now(
+        context: &'a Context<'a>,
+        look: &Look,
+        shown: BTreeSet<String>,
+    ) -> Result<Self, CliError> {
+        let (this, info) = (Self::new(context, *look, shown), context.get::<Json>("/info").await?);
+        let line_ns = info["SystemTime"].as_str().and_then(parse_rfc3339_ns);
+        for one in this.containers().await? {
+            let end = context.get::<Json>(&one.path("/json")).await?["State"]["FinishedAt"].take();
+            this.positions.borrow_mut().insert(one.0.id, Position { line_ns, end });
+        }
+        Ok(this)
+    }
+
+    async fn containers(&self) -> Result<Vec<Container>, CliError> {
+        let mut all = self.context.containers().await?;
+        all.retain(|one| self.index.is_none_or(|index| one.number() == index));
+        self.width
+            .set(all.iter().map(|one| self.name(one).len()).fold(self.width.get(), usize::max));
+        Ok(all)
+    }
+
+    fn name<'c>(&self, container: &'c Container) -> &'c str {
+        let short = container.name().strip_prefix(&format!("{}-", self.context.project.name));
+        short.unwrap_or(container.name())
+    }
+
+    /// Prints until `may_end` is set and no shown container runs. `on_exit` gets service and code.
+    pub(super) async fn follow(
+        &self,
+        may_end: &Cell<bool>,
+        on_exit: &dyn Fn(&str, i32),
+    ) -> Result<(), CliError> {
+        let (mut runs, mut busy, mut seen) =
+            (FuturesUnordered::new(), BTreeMap::new(), BTreeMap::new());
+        loop {
+            let (is_last, all) = (may_end.get(), self.containers().await?);
+            for one in all.into_iter().filter(|one| one.0.state != "created") {
+                let id = one.0.id.clone();
+                if busy.contains_key(&id) {
+                    continue;
+                }
+                // A short run may lie between two looks while services are being started.
+                let is_at_rest = is_last && !one.is_active();
+                if seen.insert(id.clone(), is_at_rest) != Some(true) || !is_at_rest {
+                    busy.insert(
+                        id.clone(),
+                        self.shown.is_empty() || self.shown.contains(one.service()),
+                    );
+                    runs.push(async move { self.follow_run(&one, on_exit).await.map(|()| id) });
+                }
+            }
+            if is_last && !busy.values().any(|is_shown| *is_shown) {
+                return Ok(());
+            }
+            let mut pause = std::pin::pin!(tokio::time::sleep(POLL_PERIOD * 2));
+            loop {
+                tokio::select! {
+                    biased;
+                    () = &mut pause => break,
+                    Some(id) = runs.next() => drop(busy.remove(&id?)),
+                }
+            }
+        }
+    }
+
+    async fn follow_run(
+        &self,
+        one: &Container,
+        on_exit: &dyn Fn(&str, i32),
+    ) -> Result<(), CliError> {
+        let is_shown = self.shown.contains(one.service());
+        // Asked first: all lines of an end that is told are printed before it.
+        let Some(shown) = self.context.find(&one.path("/json")).await? else { return Ok(()) };
+        let state = &shown["State"];
+        let has_ended = state["Status"] == "exited" || state["Status"] == "restarting";
+        if is_shown {
+            self.print(one, if has_ended { "" } else { "follow=1" }).await?;
+        }
+        let mut positions = self.positions.borrow_mut();
+        let told = &mut positions.entry(one.0.id.clone()).or_default().end;
+        if has_ended && *told != state["FinishedAt"] {
+            told.clone_from(&state["FinishedAt"]);
+            if is_shown {
+                print_line(format!("{} exited with code {}", self.name(one), state["ExitCode"]))?;
+            }
+            on_exit(one.service(), state["ExitCode"].as_i64().unwrap_or(1) as i32);
+        }
+        Ok(())
+    }
+
+    async fn print(&self, one: &Container, more: &str) -> Result<(), CliError> {
+        let after = self.positions.borrow().get(&one.0.id).and_then(|position| position.line_ns);
+        let query =
+            after.map_or(self.first_query.clone(), |at| format!("since={}", rfc3339_ns(at)));
+        let path = one.path(&format!("/logs?stdout=1&stderr=1&timestamps=1&{query}&{more}"));
+        let printed = self.context.ask(async |daemon| {
+            let mut output = Output::open(daemon, Method::GET, &path).await?;
+            let mut pending = [Vec::new(), Vec::new()];
+            while let Some((stream, bytes)) = output.next().await? {
+                let line = &mut pending[usize::from(stream == engine::Stream::Stderr)];
+                for part in bytes.split_inclusive(|byte| *byte == b'\n') {
+                    line.extend(part);
+                    if line.ends_with(b"\n") || line.len() > LINE_BYTES_MAX {
+                        self.print_line(one, &std::mem::take(line), after)?;
+                    }
+                }
+            }
+            let mut rest = pending.iter().filter(|line| !line.is_empty());
+            rest.try_for_each(|line| self.print_line(one, line, after))
+        });
+        match printed.await {
+            // It is gone, or keeps no logs.
+            Err(CliError {
+                code: Some(ErrorCode::NotFound | ErrorCode::Unimplemented), ..
+            }) => Ok(()),
+            result => result,
+        }
+    }
+
+    fn print_line(&self, one: &Container, line: &[u8], after: Option<u64>) -> Result<(), CliError> {
+        let mut text = line.strip_suffix(b"\n").unwrap_or(line);
+        let head = text.split(|byte| *byte == b' ').next().unwrap_or_default();
+        if let Some(at) = str::from_utf8(head).ok().and_then(parse_rfc3339_ns) {
+            if Some(at) <= after {
+                return Ok(());
+            }
+            self.positions.borrow_mut().entry(one.0.id.clone()).or_default().line_ns = Some(at);
+            if !self.look.timestamps {
+                text = text.get(head.len() + 1..).unwrap_or_default();
+            }
+        }
+        let mut prefix = console::style(format!("{:1$}  | ", self.name(one), self.width.get()));
+        if !self.look.no_color {
+            let at = self.shown.iter().position(|name| name == one.service()).unwrap_or(0);
+            prefix = prefix.color256(COLOURS[at % COLOURS.len()]);
+        }
+        let prefix = if self.look.no_log_prefix { String::new() } else { prefix.to_string() };
+        Ok(std::io::stdout().write_all(&[prefix.as_bytes(), text, b"\n"].concat())?)
+    }
+}
+
+/// Of the terminal's own palette, without red.
+const COLOURS: [u8; 10] = [6, 3, 2, 5, 4, 14, 11, 10, 13, 12];
+/// A longer line is printed in parts.
+const LINE_BYTES_MAX: usize = 1 << 20;

@@ -1,0 +1,161 @@
+//! The images, networks and volumes that containers need.
+//!
+//! Owns: pull policies, and making networks and volumes. Does not know: containers' settings.
+//! Invariant: a volume is never replaced, and nothing of another project is changed.
+
+use std::collections::BTreeMap;
+
+use compose::container::{self, label};
+use compose::{Node, Project};
+use engine::escaped;
+
+use super::Services;
+use super::context::{Context, Opener, each};
+use crate::commands::image;
+use crate::error::CliError;
+use crate::output::board::{Board, Progress};
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Pull {
+    /// Go on when an image cannot be pulled
+    #[arg(long)]
+    ignore_pull_failures: bool,
+    /// Leave out services that have `build`
+    #[arg(long)]
+    ignore_buildable: bool,
+    /// Also those of the services that these depend on
+    #[arg(long)]
+    include_deps: bool,
+    /// Which images to pull
+    #[arg(long, default_value = "always", value_parser = ["always", "missing"])]
+    policy: String,
+    /// Show no progress
+    #[arg(short, long)]
+    quiet: bool,
+    #[command(flatten)]
+    services: Services,
+}
+
+pub(super) async fn pull(at: Opener<'_>, args: &Pull) -> Result<(), CliError> {
+    let mut context = at.load(&args.services.names)?;
+    if args.include_deps {
+        context.add_dependencies()?;
+    }
+    if args.quiet {
+        context.board = Board::new(Progress::Quiet);
+    }
+    context.chosen.retain(|name| {
+        let service = &context.project.root["services"][name];
+        let is_built = args.ignore_buildable && service["build"].is_given();
+        let is_local = matches!(service["pull_policy"].text(), "never" | "build");
+        service["image"].is_set() && !is_built && !is_local
+    });
+    match context.ensure_images(Some(&args.policy)).await {
+        Err(error) if args.ignore_pull_failures => context.board.warn(&error.message),
+        result => result?,
+    }
+    Ok(())
+}
+
+impl Context<'_> {
+    pub(super) async fn image_id(&self, image: &str) -> Result<Option<String>, CliError> {
+        let found = self.find(&format!("/images/{}/json", escaped(image))).await?;
+        Ok(found.and_then(|image| image["Id"].as_str().map(str::to_owned)))
+    }
+
+    /// `policy` counts instead of each service's own.
+    pub(super) async fn ensure_images(&self, policy: Option<&str>) -> Result<(), CliError> {
+        let mut images = BTreeMap::new();
+        for name in &self.chosen {
+            let service = self.service(name);
+            let policy = policy.unwrap_or(service["pull_policy"].text());
+            let mounts =
+                service["volumes"].items().iter().filter(|one| one["type"].text() == "image");
+            let hooks = service["pre_start"].items().iter().map(|hook| &hook["image"]);
+            let more =
+                mounts.map(|mount| &mount["source"]).chain(hooks).map(|one| one.text().into());
+            images
+                .extend(more.chain([self.project.image(name)]).map(|one| ((one, policy), service)));
+        }
+        each(images, async |((image, policy), service)| {
+            self.ensure_image(&image, policy, service).await
+        })
+        .await
+    }
+
+    async fn ensure_image(&self, name: &str, policy: &str, service: &Node) -> Result<(), CliError> {
+        let is_there = self.image_id(name).await?.is_some();
+        let pulls = match policy {
+            "never" | "build" => false,
+            "" | "missing" => !is_there,
+            // A node keeps no time of the last pull, and asking for a known image costs little.
+            "always" | "refresh" | "daily" | "weekly" => true,
+            _ if policy.starts_with("every_") => true,
+            _ => return Err(service["pull_policy"].error("write always, missing or never").into()),
+        };
+        let result = if pulls && service["image"].is_set() {
+            let platform = service["platform"].is_set().then(|| service["platform"].text());
+            let pulled = self.ask(async |daemon| image::fetch(daemon, name, platform, true).await);
+            self.board.step(&format!("image {name}"), ("Pulling", "Pulled"), pulled).await.map(drop)
+        } else if is_there {
+            Ok(())
+        } else {
+            Err(service.error(format!("this node has no image {name}")).into())
+        };
+        let hint = "this version builds no images: build it elsewhere, then `shoal image load`";
+        result.map_err(|error| if service["build"].is_given() { error.hint(hint) } else { error })
+    }
+
+    /// Makes the networks and volumes of `used`, a part of the project.
+    pub(super) async fn ensure_resources(&self, used: &Project) -> Result<(), CliError> {
+        for kind in ["networks", "volumes"] {
+            for key in used.root[kind].keys() {
+                self.ensure_resource(kind, key).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn ensure_resource(&self, kind: &str, key: &str) -> Result<(), CliError> {
+        let (node, body) =
+            (&self.project.root[kind][key], container::resource(&self.project, kind, key));
+        let name = node["name"].text();
+        let (line, path) = (
+            format!("{} {name}", kind.trim_end_matches('s')),
+            format!("/{kind}/{}", escaped(name)),
+        );
+        // A network is also found by the beginning of its id.
+        let old = self.find(&path).await?.filter(|old| old["Name"] == name || old["Id"] == name);
+        if node["external"].is_set() {
+            // A worker knows an overlay only while it has a container there.
+            let is_in_swarm = async || {
+                let info: serde_json::Value = self.get("/info").await.unwrap_or_default();
+                info["Swarm"]["LocalNodeState"] == "active"
+            };
+            return match old.is_some() || (kind == "networks" && is_in_swarm().await) {
+                true => Ok(()),
+                false => Err(node.error(format!("{line} is external, and does not exist")).into()),
+            };
+        }
+        if let Some(labels) = old.as_ref().map(|old| &old["Labels"]) {
+            let warn = |text: &str| self.board.warn(&format!("{line} {text}"));
+            if labels[label::PROJECT] != self.project.name.as_str() {
+                warn("was not made for this project: write `external: true` to share it");
+                return Ok(());
+            }
+            if labels.get(label::HASH).is_none_or(|hash| *hash == body["Labels"][label::HASH]) {
+                return Ok(());
+            }
+            if kind == "volumes" {
+                warn("keeps its data and its old settings: remove it to get the new ones");
+                return Ok(());
+            }
+            let mut on_it = self.all().await?;
+            on_it.retain(|one| one.0.network_settings["Networks"].get(name).is_some());
+            each(&on_it, async |one| self.stop_container(one, None).await).await?;
+            self.board.step(&line, ("Removing", "Removed"), self.delete(&path)).await?;
+        }
+        let path = format!("/{kind}/create");
+        self.board.step(&line, ("Creating", "Created"), self.post(&path, &body)).await.map(drop)
+    }
+}

@@ -1,0 +1,218 @@
+//! Commands that only look: `ps`, `ls`, `top`, `port` and `events`.
+//!
+//! Owns: their columns, which are Compose's. Does not know: the files, beyond names of services.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use compose::container::label;
+use engine::object::Event;
+use http::Method;
+use serde_json::{Value as Json, json};
+
+use super::Services;
+use super::context::{Container, Opener};
+use crate::args::ListFormat;
+use crate::client::{Host, Lines, ListFilters, connect, request};
+use crate::commands::container::list;
+use crate::commands::{inside, now, print_line};
+use crate::error::CliError;
+use crate::output::{List, Row, row_of};
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Ps {
+    /// Also stopped ones, and those of `compose run`
+    #[arg(short, long)]
+    all: bool,
+    /// Only those in this state
+    #[arg(long, value_name = "STATE")]
+    #[arg(value_parser = STATES)]
+    status: Vec<String>,
+    /// Print the names of their services
+    #[arg(long)]
+    services: bool,
+    /// Do not shorten ids and commands
+    #[arg(long)]
+    no_trunc: bool,
+    #[command(flatten)]
+    format: ListFormat,
+    #[command(flatten)]
+    only: Services,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Ls {
+    /// Also projects whose containers are stopped
+    #[arg(short, long)]
+    all: bool,
+    #[command(flatten)]
+    format: ListFormat,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Port {
+    /// Number of the replica
+    #[arg(long, value_name = "NUMBER")]
+    index: Option<u64>,
+    /// Protocol of the port
+    #[arg(long, default_value = "tcp", value_parser = ["tcp", "udp", "sctp"])]
+    protocol: String,
+    #[arg(value_name = "SERVICE")]
+    name: String,
+    /// Port of the container
+    port: u16,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Events {
+    /// One JSON object for each
+    #[arg(long)]
+    json: bool,
+    /// Begin at a time, or a while ago such as 10m
+    #[arg(long, value_name = "TIME")]
+    since: Option<String>,
+    /// End at a time
+    #[arg(long, value_name = "TIME")]
+    until: Option<String>,
+    #[command(flatten)]
+    services: Services,
+}
+
+const STATES: [&str; 7] =
+    ["created", "running", "paused", "restarting", "removing", "exited", "dead"];
+
+const CONTAINERS: List = List {
+    table: "{{.Name}}\t{{.Image}}\t{{.Command}}\t{{.Service}}\t{{.RunningFor}}\t{{.Status}}\t\
+            {{.Ports}}",
+    heads: &[
+        ("ID", "CONTAINER ID"),
+        ("Name", "NAME"),
+        ("Image", "IMAGE"),
+        ("Command", "COMMAND"),
+        ("Project", "PROJECT"),
+        ("Service", "SERVICE"),
+        ("RunningFor", "CREATED"),
+        ("State", "STATE"),
+        ("Status", "STATUS"),
+        ("Health", "HEALTH"),
+        ("ExitCode", "EXIT CODE"),
+        ("Ports", "PORTS"),
+    ],
+    id: "ID",
+};
+
+pub(super) async fn ps(at: Opener<'_>, args: &Ps) -> Result<(), CliError> {
+    let context = at.open(&args.only.names).await?;
+    let mut all = context.all().await?;
+    all.retain(|one| {
+        let by_default = args.all || one.is_active();
+        (args.only.names.is_empty() || context.chosen.contains(one.service()))
+            && (args.all || !one.is_one_off())
+            && if args.status.is_empty() { by_default } else { args.status.contains(&one.0.state) }
+    });
+    if args.services {
+        return all
+            .iter()
+            .map(Container::service)
+            .collect::<BTreeSet<_>>()
+            .iter()
+            .try_for_each(print_line);
+    }
+    let mut rows: Vec<Row> = Vec::new();
+    for one in &all {
+        let listed = engine::of_value(json!(one.0)).map_err(|why| CliError::senseless(&why))?;
+        let state = context.find(&one.path("/json")).await?.unwrap_or_default()["State"].take();
+        let publisher = |port: &Json| {
+            json!({
+                "URL": port["IP"].as_str().unwrap_or_default(), "TargetPort": port["PrivatePort"],
+                "PublishedPort": port["PublicPort"].as_u64().unwrap_or(0), "Protocol": port["Type"],
+            })
+        };
+        let mut row = list::row(&listed, args.no_trunc || args.format.quiet, now());
+        row.extend(row_of(json!({
+            "Name": one.name(), "Project": context.project.name, "Service": one.service(),
+            "Health": state["Health"]["Status"].as_str().filter(|_| one.is_active()).unwrap_or(""),
+            "ExitCode": state["ExitCode"],
+            "Publishers": one.0.ports.iter().map(publisher).collect::<Json>(),
+        })));
+        rows.push(row);
+    }
+    CONTAINERS.print(&args.format, &rows, &mut std::io::stdout())
+}
+
+pub(super) async fn ls(host: &Host, args: &Ls) -> Result<(), CliError> {
+    let path = ListFilters::labelled(label::HASH).of(&format!("/containers/json?all={}", args.all));
+    let all: Vec<Container> = connect(host).await?.get(&path).await?;
+    let mut projects = BTreeMap::<&str, (&str, BTreeMap<&str, u64>)>::new();
+    for one in &all {
+        let project = projects.entry(one.label(label::PROJECT));
+        let (_, states) = project.or_insert((one.label(label::FILES), BTreeMap::new()));
+        *states.entry(&one.0.state).or_default() += 1;
+    }
+    let rows = projects.iter().map(|(name, (files, states))| {
+        let states: Vec<_> =
+            states.iter().map(|(state, count)| format!("{state}({count})")).collect();
+        row_of(json!({ "Name": name, "Status": states.join(", "), "ConfigFiles": files }))
+    });
+    let rows: Vec<Row> = rows.collect();
+    if args.format.format.as_deref() == Some("json") {
+        // Compose prints one list here, and one object a line elsewhere.
+        return print_line(json!(rows));
+    }
+    let heads = &[("Name", "NAME"), ("Status", "STATUS"), ("ConfigFiles", "CONFIG FILES")];
+    let list = List { table: "{{.Name}}\t{{.Status}}\t{{.ConfigFiles}}", heads, id: "Name" };
+    list.print(&args.format, &rows, &mut std::io::stdout())
+}
+
+pub(super) async fn top(at: Opener<'_>, services: &Services) -> Result<(), CliError> {
+    let context = at.open(&services.names).await?;
+    for one in context.containers().await?.iter().filter(|one| one.0.state == "running") {
+        print_line(one.name())?;
+        let args = inside::Top { container: one.0.id.clone(), options: Vec::new() };
+        context.ask(async |daemon| inside::top(daemon, &args).await).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn port(at: Opener<'_>, args: &Port) -> Result<(), CliError> {
+    let Port { index, protocol, name, port } = args;
+    let one = at.open(std::slice::from_ref(name)).await?.running(name, *index).await?;
+    let mut ports =
+        one.0.ports.iter().filter(|one| one["PrivatePort"] == *port && one["Type"] == **protocol);
+    let found = ports.find_map(|port| {
+        let (address, port) = (port["IP"].as_str()?.parse().ok()?, port["PublicPort"].as_u64()?);
+        Some(std::net::SocketAddr::new(address, port as u16))
+    });
+    let missing = || CliError::failed(format!("{} does not publish {port}/{protocol}", one.line()));
+    print_line(found.ok_or_else(missing)?)
+}
+
+pub(super) async fn events(at: Opener<'_>, args: &Events) -> Result<(), CliError> {
+    let context = at.open(&args.services.names).await?;
+    let (mut filters, mut daemon) = (context.filters(), context.daemon().await?);
+    filters.add("label", format!("{}=False", label::ONE_OFF));
+    let mut path = filters.of("/events");
+    for (name, text) in [("since", &args.since), ("until", &args.until)] {
+        path += &crate::commands::logs::moment(name, text.as_deref().unwrap_or_default())?;
+    }
+    let mut lines =
+        Lines::of(daemon.send(request(Method::GET, &path, engine::Body::default())?).await?);
+    while let Some(Event { action, mut actor, time_nano, .. }) = lines.next().await? {
+        let service = actor.attributes.remove(label::SERVICE).unwrap_or_default();
+        if !args.services.names.is_empty() && !context.chosen.contains(&service) {
+            continue;
+        }
+        actor.attributes.retain(|key, _| !key.starts_with("com.docker.compose."));
+        let (time, id) = (base::time::rfc3339_ns(time_nano), actor.id);
+        if args.json {
+            print_line(json!({
+                "action": action, "attributes": actor.attributes, "id": id, "service": service,
+                "time": time, "type": "container",
+            }))?;
+        } else {
+            let pairs: Vec<_> =
+                actor.attributes.iter().map(|(key, value)| format!("{key}={value}")).collect();
+            print_line(format!("{time} container {action} {id} ({})", pairs.join(", ")))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,217 @@
+//! `compose up`, `create` and `scale`.
+//!
+//! Owns: the order of their steps, and the end of `up` in the foreground.
+//! Does not know: single containers. Invariant: in the foreground, Ctrl+C stops the services.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use futures::FutureExt;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::context::{Context, Opener, each};
+use super::converge::{Policy, parse_scale};
+use super::logs::{Follower, Look};
+use super::start::Goal;
+use super::{Services, watch};
+use crate::commands::session::ended_with;
+use crate::error::CliError;
+
+#[derive(clap::Args, Debug, Default)]
+pub(super) struct Create {
+    #[command(flatten)]
+    policy: Policy,
+    /// Leave out the services that these depend on
+    #[arg(long)]
+    no_deps: bool,
+    #[command(flatten)]
+    services: Services,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Up {
+    /// Return when the containers have started
+    #[arg(short, long, conflicts_with = "foreground")]
+    detach: bool,
+    /// Return when they are healthy, or run if they have no health check
+    #[arg(long, conflicts_with = "foreground")]
+    wait: bool,
+    /// Give up waiting after so long
+    #[arg(long, value_name = "SECONDS")]
+    wait_timeout: Option<u64>,
+    /// Only create the containers
+    #[arg(long, conflicts_with = "foreground")]
+    no_start: bool,
+    #[command(flatten)]
+    foreground: Foreground,
+    #[command(flatten)]
+    look: Look,
+    #[command(flatten)]
+    create: Create,
+}
+
+#[derive(clap::Args, Debug)]
+#[group(id = "foreground")]
+struct Foreground {
+    /// Stop all containers when one ends
+    #[arg(long)]
+    abort_on_container_exit: bool,
+    /// Stop all containers when one fails
+    #[arg(long)]
+    abort_on_container_failure: bool,
+    /// Stop all containers when one ends, and exit with the code of this service
+    #[arg(long, value_name = "SERVICE")]
+    exit_code_from: Option<String>,
+    /// Show the output of this service only
+    #[arg(long, value_name = "SERVICE")]
+    attach: Vec<String>,
+    /// Do not show the output of this service
+    #[arg(long, value_name = "SERVICE")]
+    no_attach: Vec<String>,
+    /// Also show the output of services that the named ones depend on
+    #[arg(long)]
+    attach_dependencies: bool,
+    /// Copy changed files into containers, as `compose watch` does
+    #[arg(short, long)]
+    watch: bool,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Scale {
+    /// Leave out the services that these depend on
+    #[arg(long)]
+    no_deps: bool,
+    #[arg(value_name = "SERVICE=NUMBER", value_parser = parse_scale, required = true)]
+    counts: Vec<(String, u64)>,
+}
+
+impl Create {
+    pub(super) fn of(names: Vec<String>) -> Self {
+        Self { services: Services { names }, ..Self::default() }
+    }
+
+    pub(super) fn load<'a>(&self, at: Opener<'a>) -> Result<Context<'a>, CliError> {
+        let mut context = at.load(&self.services.names)?;
+        if context.chosen.is_empty() {
+            return Err(CliError::failed("no service selected").hint("name one, or a --profile"));
+        }
+        if !self.no_deps {
+            context.add_dependencies()?;
+        }
+        Ok(context)
+    }
+
+    pub(super) async fn perform(&self, context: &Context<'_>) -> Result<(), CliError> {
+        context.prepare(&self.policy).await?;
+        context.converge(&self.policy, &self.services.names).await
+    }
+}
+
+pub(super) async fn create(at: Opener<'_>, args: &Create) -> Result<(), CliError> {
+    args.perform(&args.load(at)?).await
+}
+
+pub(super) async fn scale(at: Opener<'_>, args: Scale) -> Result<(), CliError> {
+    let mut create = Create::of(args.counts.iter().map(|(name, _)| name.clone()).collect());
+    (create.policy.scale, create.no_deps) = (args.counts, args.no_deps);
+    let context = create.load(at)?;
+    create.perform(&context).await?;
+    context.start().await
+}
+
+pub(super) async fn up(at: Opener<'_>, args: &Up) -> Result<(), CliError> {
+    let (mut context, options) = (args.create.load(at)?, &args.foreground);
+    for name in options.attach.iter().chain(&options.no_attach).chain(&options.exit_code_from) {
+        context.project.service(name)?;
+    }
+    if options.watch {
+        watch::check(&context)?;
+    }
+    args.create.perform(&context).await?;
+    if args.no_start {
+        return Ok(());
+    }
+    if args.detach || args.wait {
+        return start(&context, args).await;
+    }
+    context.board = at.plain_board();
+    ended_with(foreground(&context, args).await?)
+}
+
+async fn start(context: &Context<'_>, args: &Up) -> Result<(), CliError> {
+    let ready = async |name: &String| {
+        let goal = if context.project.is_awaited(name) { Goal::Completed } else { Goal::Ready };
+        context.until(name, goal).await
+    };
+    let started = async {
+        context.start().await?;
+        each(context.chosen.iter().filter(|_| args.wait), ready).await
+    };
+    let Some(seconds) = args.wait_timeout.filter(|seconds| *seconds > 0) else {
+        return started.await;
+    };
+    let late = |_| CliError::timed_out(format!("the services are not ready after {seconds}s"));
+    tokio::time::timeout(Duration::from_secs(seconds), started).await.map_err(late)?
+}
+
+/// Shows the output until all containers have ended, or are to be stopped. Returns the exit code.
+async fn foreground(context: &Context<'_>, args: &Up) -> Result<i32, CliError> {
+    let (options, named) = (&args.foreground, &args.create.services.names);
+    let is_shown = |name: &&String| {
+        let attach = &context.service(name)["attach"];
+        let by_default = (named.is_empty() || options.attach_dependencies || named.contains(name))
+            && (attach.is_set() || !attach.is_given());
+        let is_wanted =
+            if options.attach.is_empty() { by_default } else { options.attach.contains(name) };
+        is_wanted && !options.no_attach.contains(name)
+    };
+    let shown = context.chosen.iter().filter(is_shown).cloned().collect();
+    let follower = Follower::from_now(context, &args.look, shown).await?;
+    let (mut interrupt, mut terminate) =
+        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let (abort, mut aborted) = tokio::sync::mpsc::channel(1);
+    let may_end = Cell::new(false);
+    let on_exit = |service: &str, code: i32| {
+        // The end of a job that others wait for is the beginning of their run.
+        let is_step = code == 0 && context.project.is_awaited(service);
+        let at_any = options.abort_on_container_exit || options.exit_code_from.is_some();
+        if (at_any && !is_step) || (options.abort_on_container_failure && code != 0) {
+            let _ = abort.try_send(code);
+        }
+    };
+    let output = follower.follow(&may_end, &on_exit).shared();
+    let run = async {
+        start(context, args).await?;
+        may_end.set(!options.watch);
+        if options.watch { watch::watch(context).await } else { std::future::pending().await }
+    };
+    let code = tokio::select! {
+        biased;
+        _ = interrupt.recv() => INTERRUPTED,
+        _ = terminate.recv() => INTERRUPTED,
+        Some(code) = aborted.recv() => code,
+        failed = run => return failed.map(|()| 0),
+        ended = output.clone() => ended.map(|()| aborted.try_recv().unwrap_or(0))?,
+    };
+    may_end.set(true);
+    let stopped = async { tokio::try_join!(context.stop(args.create.policy.timeout), output) };
+    tokio::select! {
+        biased;
+        _ = interrupt.recv() => context.signal("KILL").await?,
+        stopped = stopped => drop(stopped?),
+    }
+    match &options.exit_code_from {
+        Some(service) if code != INTERRUPTED => {
+            let replicas = context.replicas(service).await?;
+            // A service that never ran has not succeeded.
+            if replicas.iter().all(|one| one.0.state == "created") {
+                return Ok(code.max(1));
+            }
+            context.exit_code(&replicas).await
+        }
+        _ => Ok(code),
+    }
+}
+
+/// A shell's code for SIGINT.
+const INTERRUPTED: i32 = 130;

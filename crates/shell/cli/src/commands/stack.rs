@@ -1,0 +1,187 @@
+//! `shoal stack`: a Compose file as services of the cluster.
+//!
+//! Owns: the commands, and listing and removing stacks. Does not know: Compose's fields.
+//! Invariant: a stack is nothing but the objects that carry its label, as with docker.
+
+mod deploy;
+mod plan;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use compose::Project;
+use compose::stack::NAMESPACE;
+use engine::object;
+use http::Method;
+use serde_json::{Value as Json, json};
+
+use super::{Failures, print, service, task};
+use crate::args::{Filters, ListFormat};
+use crate::client::{Daemon, Host, ListFilters, connect};
+use crate::error::CliError;
+use crate::output::board::{Board, Progress};
+use crate::output::{List, row_of};
+use crate::project::{self, ProjectOptions};
+
+#[derive(clap::Subcommand, Debug)]
+pub(crate) enum Command {
+    /// Create or update the services of a Compose file, and wait until they run
+    #[command(visible_alias = "up")]
+    Deploy(deploy::Deploy),
+    /// Show what a deploy would change
+    Diff(deploy::Diff),
+    /// List stacks
+    #[command(visible_alias = "list")]
+    Ls(ListFormat),
+    /// List the tasks of a stack
+    Ps(Listing),
+    /// List the services of a stack
+    Services(Listing),
+    /// Remove the services, networks, secrets and configs of stacks; volumes stay
+    #[command(visible_aliases = ["remove", "down"])]
+    Rm {
+        #[arg(value_name = "STACK", required = true)]
+        stacks: Vec<String>,
+    },
+    /// Check the files for a cluster, and print them resolved
+    Config(Files),
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Files {
+    /// Compose file, or - for the standard input; later ones override earlier ones
+    #[arg(short = 'c', visible_short_alias = 'f', long, alias = "file", value_name = "FILE")]
+    compose_file: Vec<String>,
+    #[command(flatten)]
+    options: ProjectOptions,
+    /// The same as STACK
+    #[arg(short, long, value_name = "NAME", conflicts_with = "stack")]
+    project_name: Option<String>,
+    /// Name of the stack; by default the file's `name`, or that of its folder
+    stack: Option<String>,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Listing {
+    #[command(flatten)]
+    filters: Filters,
+    #[command(flatten)]
+    format: ListFormat,
+    /// Do not shorten ids and errors
+    #[arg(long)]
+    no_trunc: bool,
+    stack: String,
+}
+
+impl Files {
+    fn load(&self) -> Result<Project, CliError> {
+        let name = self.stack.as_deref().or(self.project_name.as_deref());
+        let mut project = project::load(&self.options.find(&self.compose_file, name)?)?;
+        project.drop_unused();
+        Ok(project)
+    }
+}
+
+pub(super) async fn run(host: &Host, command: Command) -> Result<(), CliError> {
+    match command {
+        Command::Config(files) => {
+            let project = files.load()?;
+            plan::specs(&project)?;
+            print(&project.to_yaml())
+        }
+        Command::Deploy(args) => deploy::deploy(&mut connect(host).await?, &args).await,
+        Command::Diff(args) => deploy::diff(&mut connect(host).await?, &args).await,
+        Command::Ls(format) => ls(&mut connect(host).await?, &format).await,
+        Command::Ps(args) => {
+            let daemon = &mut connect(host).await?;
+            let ids = services(daemon, &args.stack).await?.into_iter().map(|one| one.id);
+            let options = task::PsOptions { no_trunc: args.no_trunc, no_resolve: false };
+            task::ps(daemon, &task::wanted("service", ids, &args.filters)?, &args.format, options)
+                .await
+        }
+        Command::Services(Listing { mut filters, format, no_trunc, stack }) => {
+            let daemon = &mut connect(host).await?;
+            services(daemon, &stack).await?;
+            filters.filters.push(("label".to_owned(), format!("{NAMESPACE}={stack}")));
+            service::run(daemon, service::Command::Ls(service::Ls { filters, format, no_trunc }))
+                .await
+        }
+        Command::Rm { stacks } => {
+            let (daemon, mut failures) = (&mut connect(host).await?, Failures::default());
+            for stack in &stacks {
+                failures.keep(remove(daemon, stack).await);
+            }
+            failures.finish()
+        }
+    }
+}
+
+fn of_stack(stack: &str) -> ListFilters {
+    ListFilters::labelled(format!("{NAMESPACE}={stack}"))
+}
+
+fn nothing_in(stack: &str) -> CliError {
+    CliError::failed(format!("nothing found in stack: {stack}")).hint("see `shoal stack ls`")
+}
+
+async fn services(daemon: &mut Daemon, stack: &str) -> Result<Vec<object::Service>, CliError> {
+    let all: Vec<object::Service> = daemon.list("/services", &of_stack(stack)).await?;
+    if all.is_empty() { Err(nothing_in(stack)) } else { Ok(all) }
+}
+
+async fn ls(daemon: &mut Daemon, format: &ListFormat) -> Result<(), CliError> {
+    let all: Vec<object::Service> =
+        daemon.list("/services", &ListFilters::labelled(NAMESPACE)).await?;
+    let mut counts = BTreeMap::<&str, u64>::new();
+    for name in all.iter().filter_map(|one| one.spec.labels.get(NAMESPACE)) {
+        *counts.entry(name).or_default() += 1;
+    }
+    let row =
+        |(name, count): (&str, u64)| row_of(json!({ "Name": name, "Services": count.to_string() }));
+    let heads = &[("Name", "NAME"), ("Services", "SERVICES")];
+    let list = List { table: "{{.Name}}\t{{.Services}}", heads, id: "Name" };
+    list.print(format, &counts.into_iter().map(row).collect::<Vec<_>>(), &mut std::io::stdout())
+}
+
+async fn remove(daemon: &mut Daemon, stack: &str) -> Result<(), CliError> {
+    let (board, mut count) = (Board::new(Progress::Auto), 0);
+    for kind in ["service", "secret", "config", "network"] {
+        let all: Vec<Json> = daemon.list(&format!("/{kind}s"), &of_stack(stack)).await?;
+        for one in &all {
+            let (line, id) = (format!("{kind} {}", plan::name_of(one)), plan::id_of(one));
+            let path = format!("/{kind}s/{id}");
+            board.step(&line, ("Removing", "Removed"), daemon.act(Method::DELETE, &path)).await?;
+        }
+        count += all.len();
+        if kind == "service" {
+            until_tasks_end(daemon, &board, &all).await?;
+        }
+    }
+    if count == 0 { Err(nothing_in(stack)) } else { Ok(()) }
+}
+
+/// Tasks hold their networks and ports until they have stopped. Those of a node that is down are
+/// not waited for without end.
+async fn until_tasks_end(
+    daemon: &mut Daemon,
+    board: &Board,
+    services: &[Json],
+) -> Result<(), CliError> {
+    let begun = Instant::now();
+    for service in services {
+        let line = format!("service {}", plan::name_of(service));
+        loop {
+            let tasks: Vec<Json> = daemon.get("/tasks").await?;
+            match tasks.iter().filter(|task| task["ServiceID"] == service["ID"]).count() {
+                0 => break board.done(&line, "Removed"),
+                _ if begun.elapsed() > STOP_LIMIT => break board.failed(&line, "Tasks are left"),
+                left => board.working(&line, &format!("Waiting for {left} tasks to stop")),
+            }
+            tokio::time::sleep(POLL_PERIOD).await;
+        }
+    }
+    Ok(())
+}
+
+const POLL_PERIOD: Duration = Duration::from_millis(200);
+const STOP_LIMIT: Duration = Duration::from_secs(120);

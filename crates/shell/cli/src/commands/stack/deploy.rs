@@ -1,0 +1,188 @@
+//! `stack deploy` and `stack diff`.
+//!
+//! Owns: carrying a plan out, and waiting for its services. Does not know: how it is made.
+//! Invariant: an object that the plan leaves alone gets no request.
+
+use std::time::Instant;
+
+use base::Timestamp;
+use engine::object::Created;
+use http::Method;
+use serde_json::Value as Json;
+
+use super::plan::{Ids, Plan, PlanOptions, ResourceChange, ServiceChange, id_of, name_of};
+use super::{Files, POLL_PERIOD};
+use crate::args::service_options::Waiting;
+use crate::client::Daemon;
+use crate::commands::{now, print_line, session};
+use crate::error::CliError;
+use crate::judge::{Judge, Outcome};
+use crate::output::board::{Board, Progress};
+use crate::progress;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Deploy {
+    #[command(flatten)]
+    files: Files,
+    #[command(flatten)]
+    plan: PlanOptions,
+    /// Give the nodes your logins to the images' registries
+    #[arg(long)]
+    with_registry_auth: bool,
+    #[command(flatten)]
+    waiting: Waiting,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Diff {
+    #[command(flatten)]
+    files: Files,
+    #[command(flatten)]
+    plan: PlanOptions,
+    /// Exit with 2 if something would change
+    #[arg(long)]
+    exit_code: bool,
+}
+
+impl ResourceChange {
+    fn line(&self) -> String {
+        format!("{} {}", self.kind.trim_end_matches('s'), name_of(&self.body))
+    }
+}
+
+pub(super) async fn diff(daemon: &mut Daemon, args: &Diff) -> Result<(), CliError> {
+    let (plan, mut lines) = (Plan::new(daemon, &args.files.load()?, &args.plan).await?, Vec::new());
+    for change in &plan.resources {
+        lines.push(match change.update {
+            None => format!("+ {}", change.line()),
+            Some(_) => {
+                format!("~ {}\n    new content replaces the tasks that use it", change.line())
+            }
+        });
+    }
+    for ServiceChange { spec, old, differences, .. } in &plan.services {
+        if old.is_none() {
+            lines.push(format!("+ service {} ({})", spec.name, spec.task.container.image));
+        } else if !differences.is_empty() {
+            lines.push(format!("~ service {}\n    {}", spec.name, differences.join("\n    ")));
+        }
+    }
+    lines.extend(pruned(&plan, &args.plan).iter().map(|name| format!("- service {name}")));
+    print_line(if lines.is_empty() { "No changes.".to_owned() } else { lines.join("\n") })?;
+    session::ended_with(if args.exit_code && !lines.is_empty() { 2 } else { 0 })
+}
+
+/// The services to remove. Warns of those that stay.
+fn pruned(plan: &Plan, options: &PlanOptions) -> Vec<String> {
+    if !options.prune && !plan.orphans.is_empty() {
+        eprintln!("WARNING: not in the files: {}; --prune removes them", plan.orphans.join(", "));
+    }
+    if options.prune { plan.orphans.clone() } else { Vec::new() }
+}
+
+pub(super) async fn deploy(daemon: &mut Daemon, args: &Deploy) -> Result<(), CliError> {
+    let mut plan = Plan::new(daemon, &args.files.load()?, &args.plan).await?;
+    let board = Board::new(if args.waiting.quiet { Progress::Quiet } else { Progress::Auto });
+    let since = now();
+    // First, because a renamed service wants its ports again.
+    for name in pruned(&plan, &args.plan) {
+        let (line, path) = (format!("service {name}"), format!("/services/{name}"));
+        board.step(&line, ("Removing", "Removed"), daemon.act(Method::DELETE, &path)).await?;
+    }
+    for change in &plan.resources {
+        let ResourceChange { kind, body, update } = change;
+        let path = update.clone().unwrap_or_else(|| format!("/{kind}/create"));
+        let words = if update.is_some() { UPDATE } else { CREATE };
+        let made: Json = board.step(&change.line(), words, daemon.post(&path, body)).await?;
+        plan.ids.entry((kind, name_of(body).to_owned())).or_insert_with(|| id_of(&made).to_owned());
+    }
+    let mut results = Vec::new();
+    for mut change in plan.services {
+        change.login.take_if(|_| !args.with_registry_auth);
+        let name = change.spec.name.clone();
+        results.push((name, apply(daemon, &board, &plan.ids, change).await?));
+    }
+    if args.waiting.detach {
+        return Ok(());
+    }
+    wait(daemon, &board, results, (since, &args.waiting)).await
+}
+
+/// Returns the word for the result.
+async fn apply(
+    daemon: &mut Daemon,
+    board: &Board,
+    ids: &Ids,
+    ServiceChange { mut spec, old, differences, login }: ServiceChange,
+) -> Result<&'static str, CliError> {
+    let (line, container) = (format!("service {}", spec.name), &mut spec.task.container);
+    for (kind, files) in [("secrets", &mut container.secrets), ("configs", &mut container.configs)]
+    {
+        for file in files {
+            let id = ids.get(&(kind, file.name.clone())).and_then(|id| id.parse().ok());
+            file.id = id.ok_or_else(|| CliError::senseless(&format!("{} has no id", file.name)))?;
+        }
+    }
+    let (path, words) = match old {
+        None => ("/services/create".to_owned(), CREATE),
+        // A login may have been renewed, and no daemon shows the stored one. A job would run again.
+        Some(_) if differences.is_empty() && (login.is_none() || spec.mode.is_job()) => {
+            board.done(&line, UNCHANGED);
+            return Ok(UNCHANGED);
+        }
+        Some(old) => {
+            // New content of a secret has changed the service since the plan.
+            let path = format!("/services/{}", old.id);
+            let live: engine::object::Service = daemon.get(&path).await?;
+            spec.task.force_update = live.spec.task.force_update;
+            (format!("{path}/update?version={}", live.version.index), UPDATE)
+        }
+    };
+    let answer: Created =
+        board.step(&line, words, daemon.post_with(&path, &spec, login.as_ref())).await?;
+    answer.warnings.iter().flatten().for_each(|warning| board.warn(&format!("{line}: {warning}")));
+    Ok(words.1)
+}
+
+async fn wait(
+    daemon: &mut Daemon,
+    board: &Board,
+    results: Vec<(String, &str)>,
+    (since, waiting): (Timestamp, &Waiting),
+) -> Result<(), CliError> {
+    let begun = Instant::now();
+    let mut open: Vec<_> = results.into_iter().map(|result| (result, Judge::new(since))).collect();
+    while !open.is_empty() {
+        for ((name, result), mut judge) in std::mem::take(&mut open) {
+            let (service, tasks) = progress::observe(daemon, &name).await?;
+            let verdict = judge.look(&service, &tasks, begun.elapsed());
+            let state = if service.spec.mode.is_job() { "completed" } else { "running" };
+            let count = format!("{result}, {}/{} {state}", verdict.done, verdict.desired);
+            let line = format!("service {name}");
+            let limit = waiting.wait_timeout.filter(|limit| begun.elapsed() >= limit.as_duration());
+            match (verdict.outcome, limit) {
+                (Outcome::Converged, _) => board.done(&line, &count),
+                // Services come in their start order, and one may be stuck behind an earlier one.
+                (Outcome::Failed(reason), _) if open.is_empty() => {
+                    board.failed(&line, &reason);
+                    return Err(progress::failed(&name, &reason));
+                }
+                (_, Some(limit)) => {
+                    return Err(progress::timed_out(&name, limit, &verdict.waits_for));
+                }
+                (_, None) => {
+                    let why =
+                        verdict.verify_secs.map_or(verdict.waits_for.as_str(), |_| "verifying");
+                    board.working(&line, &format!("{count}: {why}"));
+                    open.push(((name, result), judge));
+                }
+            }
+        }
+        tokio::time::sleep(POLL_PERIOD).await;
+    }
+    Ok(())
+}
+
+const CREATE: (&str, &str) = ("Creating", "Created");
+const UPDATE: (&str, &str) = ("Updating", "Updated");
+const UNCHANGED: &str = "Unchanged";

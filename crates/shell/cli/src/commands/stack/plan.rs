@@ -1,0 +1,250 @@
+//! The difference between a project and the cluster.
+//!
+//! Owns: which objects a deploy makes, changes and removes. Does not know: how that is shown.
+//! Invariant: making a plan changes nothing, and `diff` and `deploy` use the same one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use compose::stack::{self, IMAGE, NAMESPACE};
+use compose::{Project, Target};
+use engine::{escaped, object};
+use http::HeaderValue;
+use serde_json::{Value as Json, json};
+use types::{ServiceMode, ServiceSpec};
+
+use crate::client::Daemon;
+use crate::commands::{image, pin};
+use crate::error::CliError;
+use crate::project::{read_file, refuse};
+
+#[derive(clap::Args, Debug)]
+pub(super) struct PlanOptions {
+    /// Remove services that the files do not have any more
+    #[arg(long)]
+    pub(super) prune: bool,
+    /// When to ask the registry for the digest of a tag
+    #[arg(long, value_name = "WHEN", default_value = "always")]
+    #[arg(value_parser = ["always", "changed", "never"])]
+    resolve_image: String,
+}
+
+/// Ids by kind and name.
+pub(super) type Ids = BTreeMap<(&'static str, String), String>;
+
+#[derive(Default)]
+pub(super) struct Plan {
+    /// Networks, secrets and configs that are new or differ.
+    pub(super) resources: Vec<ResourceChange>,
+    /// All services of the project, in their start order.
+    pub(super) services: Vec<ServiceChange>,
+    /// Names of the stack's other services.
+    pub(super) orphans: Vec<String>,
+    pub(super) ids: Ids,
+}
+
+pub(super) struct ResourceChange {
+    pub(super) kind: &'static str,
+    pub(super) body: Json,
+    /// The path of its update; `None`: it is new.
+    pub(super) update: Option<String>,
+}
+
+pub(super) struct ServiceChange {
+    pub(super) spec: ServiceSpec,
+    pub(super) old: Option<object::Service>,
+    /// One line for each field that changes.
+    pub(super) differences: Vec<String>,
+    pub(super) login: Option<HeaderValue>,
+}
+
+pub(super) fn id_of(object: &Json) -> &str {
+    object["ID"].as_str().or(object["Id"].as_str()).unwrap_or_default()
+}
+
+pub(super) fn name_of(object: &Json) -> &str {
+    object.get("Spec").unwrap_or(object)["Name"].as_str().unwrap_or_default()
+}
+
+/// The checked specs by their names in the files, or every fault that keeps them from a cluster.
+pub(super) fn specs(project: &Project) -> Result<Vec<(&str, ServiceSpec)>, CliError> {
+    let spec = |name: &str| {
+        let wrong =
+            |why: String| project.root["services"][name].error(format!("service {name}: {why}"));
+        let spec = engine::of_value::<ServiceSpec>(stack::service(project, name, &read_file)?);
+        let spec = spec.map_err(|why| wrong(why.to_string()))?;
+        spec.check(types::limits::FORMAT_LEVEL).map(|()| spec).map_err(|why| wrong(why.to_string()))
+    };
+    let (mut specs, mut faults) = (Vec::new(), Vec::new());
+    for name in project.start_order()? {
+        match spec(name) {
+            Ok(spec) => specs.push((name, spec)),
+            Err(fault) => faults.push(fault),
+        }
+    }
+    refuse(project, Target::Stack, faults).map(|()| specs)
+}
+
+impl Plan {
+    pub(super) async fn new(
+        daemon: &mut Daemon,
+        project: &Project,
+        options: &PlanOptions,
+    ) -> Result<Self, CliError> {
+        let (specs, mut plan) = (specs(project)?, Self::default());
+        let mut old: Vec<object::Service> =
+            daemon.list("/services", &super::of_stack(&project.name)).await?;
+        for kind in ["networks", "secrets", "configs"] {
+            let all: Vec<Json> = daemon.get(&format!("/{kind}")).await?;
+            let id = |one: &Json| ((kind, name_of(one).to_owned()), id_of(one).to_owned());
+            plan.ids.extend(all.iter().map(id));
+            for (key, node) in project.root[kind].entries() {
+                let old = all.iter().find(|one| name_of(one) == node["name"].text());
+                plan.resources.extend(resource(daemon, project, (kind, key), old).await?);
+            }
+        }
+        let mut digests = BTreeMap::new();
+        for (name, mut spec) in specs {
+            let old = old.extract_if(.., |one| one.spec.name == spec.name).next();
+            let old_spec = old.as_ref().map(|old| &*old.spec);
+            let login = image::login(&spec.task.container.image).await?;
+            let image = &mut spec.task.container.image;
+            let known = old_spec.filter(|old| old.labels.get(IMAGE) == Some(image));
+            let known = known.map(|old| old.task.container.image.clone());
+            let when = options.resolve_image.as_str();
+            let resolves = when == "always" || (when == "changed" && known.is_none());
+            if resolves && !digests.contains_key(image) {
+                digests.insert(image.clone(), pin::resolve(daemon, image, login.as_ref()).await);
+            }
+            // A registry that is away is no reason to replace tasks.
+            let known = known.filter(|known| is_pin_of(known, image));
+            let resolved = digests.get(image).cloned().flatten().filter(|_| resolves);
+            *image = resolved.or(known).unwrap_or_else(|| image.clone());
+            let mut differences = Vec::new();
+            if let Some(old) = old_spec {
+                keep_live_settings(project, name, &mut spec, old)?;
+                compare("", &plan.shown(old), &plan.shown(&spec), &mut differences);
+            }
+            plan.services.push(ServiceChange { spec, old, differences, login });
+        }
+        plan.orphans = old.iter().map(|one| one.spec.name.clone()).collect();
+        Ok(plan)
+    }
+
+    /// A spec as JSON, with names instead of ids.
+    fn shown(&self, spec: &ServiceSpec) -> Json {
+        let mut spec = spec.clone();
+        for network in &mut spec.task.networks {
+            if let Some(((_, name), _)) = self.ids.iter().find(|(_, id)| **id == network.target) {
+                network.target.clone_from(name);
+            }
+        }
+        let container = &mut spec.task.container;
+        let files = container.secrets.iter_mut().chain(&mut container.configs);
+        files.for_each(|file| file.id = types::DataId::MAX);
+        json!(spec)
+    }
+}
+
+/// `true` if `pinned` is `image`, with or without a digest.
+fn is_pin_of(pinned: &str, image: &str) -> bool {
+    let name = |text| types::ImageName::parse(text).ok();
+    name(pinned.split('@').next().unwrap_or_default()) == name(image)
+}
+
+/// Takes over the settings that commands have changed and the files say nothing of.
+fn keep_live_settings(
+    project: &Project,
+    name: &str,
+    spec: &mut ServiceSpec,
+    old: &ServiceSpec,
+) -> Result<(), CliError> {
+    if spec.mode.name() != old.mode.name() {
+        let text = format!("service {name} is {}, and a mode cannot change", old.mode.name());
+        let error = CliError::from(project.service(name)?.error(text));
+        return Err(error.hint(format!("remove it first: shoal service rm {}", spec.name)));
+    }
+    spec.task.force_update = old.task.force_update;
+    if matches!(old.mode, ServiceMode::Replicated(_)) && project.replicas(name).is_none() {
+        spec.mode = old.mode;
+    }
+    Ok(())
+}
+
+async fn resource(
+    daemon: &mut Daemon,
+    project: &Project,
+    (kind, key): (&'static str, &str),
+    old: Option<&Json>,
+) -> Result<Option<ResourceChange>, CliError> {
+    let node = &project.root[kind][key];
+    let name = node["name"].text();
+    let refuse = |why: &str| Err(node.error(format!("{kind}.{key}: {name} {why}")).into());
+    let is_local = old.is_some_and(|old| old["Scope"] == "local");
+    if is_local && types::NetworkId::from_predefined_name(name).is_none() {
+        return refuse("is a network of this node alone: remove it, as `shoal compose down` does");
+    }
+    if node["external"].is_set() {
+        return if old.is_some() { Ok(None) } else { refuse("is external, and does not exist") };
+    }
+    let body = stack::resource(project, kind, key, &read_file)?;
+    let Some(old) = old else { return Ok(Some(ResourceChange { kind, body, update: None })) };
+    if old.get("Spec").unwrap_or(old)["Labels"][NAMESPACE] != project.name.as_str() {
+        return refuse("exists outside this stack: write `external: true`, or another `name`");
+    }
+    if kind == "networks" {
+        let is_same = |flag: &str| (old[flag] == true) == (body[flag] == true);
+        return match holds(old, &body) && is_same("Internal") && is_same("Attachable") {
+            true => Ok(None),
+            false => {
+                refuse("has other settings, and a network cannot change: give it a new `name`")
+            }
+        };
+    }
+    let id = escaped(id_of(old));
+    let answer: Json = daemon.post(&format!("/shoal/{kind}/{id}/compare"), &body).await?;
+    let update = Some(format!("/{kind}/{id}/update?version={}", old["Version"]["Index"]));
+    Ok((answer["Equal"] != true).then_some(ResourceChange { kind, body, update }))
+}
+
+/// `true` if `whole` has all that `part` says.
+fn holds(whole: &Json, part: &Json) -> bool {
+    match (whole, part) {
+        (_, Json::Object(part)) => part.iter().all(|(key, one)| holds(&whole[key], one)),
+        (Json::Array(all), Json::Array(part)) => {
+            part.iter().all(|one| all.iter().any(|other| holds(other, one)))
+        }
+        _ => whole == part,
+    }
+}
+
+fn compare(path: &str, old: &Json, new: &Json, lines: &mut Vec<String>) {
+    let name = path.trim_start_matches(".TaskTemplate").trim_start_matches(".ContainerSpec");
+    let name = name.trim_start_matches('.');
+    if old == new {
+    } else if old.is_object() || new.is_object() {
+        let maps = [old, new].into_iter().filter_map(Json::as_object);
+        for key in maps.flat_map(serde_json::Map::keys).collect::<BTreeSet<_>>() {
+            compare(&format!("{path}.{key}"), &old[key], &new[key], lines);
+        }
+    } else if matches!(name, "Env" | "Mounts" | "Networks" | "EndpointSpec.Ports") {
+        let ([old, new], before) =
+            ([old, new].map(|list| list.as_array().cloned().unwrap_or_default()), lines.len());
+        for (sign, these, others) in [('-', &old, &new), ('+', &new, &old)] {
+            let only = these.iter().filter(|item| !others.contains(item));
+            lines.extend(only.map(|item| format!("{name}: {sign} {item}")));
+        }
+        // Only the order of networks has an effect: it is that of the interfaces.
+        if lines.len() == before && name == "Networks" {
+            lines.push(format!("{name}: another order"));
+        }
+    } else if matches!(name, "Secrets" | "Configs") {
+        let files = |list: &Json| -> Json {
+            let file =
+                |one: &Json| json!([one.get("SecretName").or(one.get("ConfigName")), one["File"]]);
+            list.as_array().into_iter().flatten().map(file).collect()
+        };
+        lines.push(format!("{name}: {} -> {}", files(old), files(new)));
+    } else {
+        lines.push(format!("{name}: {old} -> {new}"));
+    }
+}

@@ -1,0 +1,105 @@
+//! Progress of several things at once.
+//!
+//! Owns: one line for each on a terminal, and a line for each change elsewhere.
+//! Does not know: the things. Invariant: it writes to standard error, so results can be piped.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io::{IsTerminal, Write};
+use std::time::Duration;
+
+use console::style;
+use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
+
+use crate::error::CliError;
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Progress {
+    Auto,
+    Tty,
+    Plain,
+    Quiet,
+}
+
+pub(crate) struct Board {
+    /// `None`: no terminal.
+    screen: Option<MultiProgress>,
+    is_quiet: bool,
+    lines: RefCell<BTreeMap<String, ProgressBar>>,
+}
+
+impl Board {
+    pub(crate) fn new(progress: Progress) -> Self {
+        let draws = matches!(progress, Progress::Auto | Progress::Tty);
+        let screen = (draws && std::io::stderr().is_terminal()).then(MultiProgress::new);
+        Self { screen, is_quiet: progress == Progress::Quiet, lines: RefCell::default() }
+    }
+
+    /// Shows a step in progress, or the reason for a wait.
+    pub(crate) fn working(&self, name: &str, text: &str) {
+        self.show(name, "{spinner:.yellow}", text);
+    }
+
+    pub(crate) fn done(&self, name: &str, text: &str) {
+        self.show(name, &style("✔").for_stderr().green().to_string(), text);
+    }
+
+    pub(crate) fn failed(&self, name: &str, text: &str) {
+        self.show(name, &style("✘").for_stderr().red().to_string(), text);
+    }
+
+    /// Shows `during` while the work goes on, and then its result.
+    pub(crate) async fn step<T>(
+        &self,
+        name: &str,
+        (during, after): (&str, &str),
+        work: impl Future<Output = Result<T, CliError>>,
+    ) -> Result<T, CliError> {
+        self.working(name, during);
+        work.await.inspect(|_| self.done(name, after)).map_err(|error| {
+            self.failed(name, "Failed");
+            CliError { message: format!("{name}: {error}"), ..error }
+        })
+    }
+
+    pub(crate) fn warn(&self, text: &str) {
+        let print = || eprintln!("WARNING: {text}");
+        self.screen.as_ref().map_or_else(print, |screen| screen.suspend(print));
+    }
+
+    fn show(&self, name: &str, mark: &str, text: &str) {
+        // Reasons quote the output of programs.
+        let text = text.replace(char::is_control, " ");
+        let mut lines = self.lines.borrow_mut();
+        let width = lines.keys().map(String::len).fold(name.len(), usize::max);
+        let line = lines.entry(name.to_owned()).or_insert_with(|| self.new_line());
+        if self.screen.is_none() && !self.is_quiet && line.message() != text {
+            // Progress is not worth an error.
+            let _ = writeln!(std::io::stderr(), "{name}: {text}");
+        }
+        let look = ProgressStyle::with_template(&format!(" {mark} {{prefix}}  {{wide_msg}}"));
+        line.set_style(look.unwrap_or_else(|_| ProgressStyle::default_spinner()));
+        line.set_message(text);
+        if line.prefix().is_empty() {
+            lines.iter().for_each(|(name, line)| line.set_prefix(format!("{name:width$}")));
+        }
+    }
+
+    fn new_line(&self) -> ProgressBar {
+        let Some(screen) = &self.screen else { return ProgressBar::hidden() };
+        let line = screen.add(ProgressBar::new_spinner());
+        line.enable_steady_tick(Duration::from_millis(100));
+        line
+    }
+}
+
+impl Drop for Board {
+    fn drop(&mut self) {
+        let lines = self.lines.take();
+        lines.values().for_each(ProgressBar::abandon);
+        if self.screen.is_some() && !lines.is_empty() {
+            // The cursor stands at the end of the last line.
+            let _ = writeln!(std::io::stderr());
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! Finding and reading the Compose files of a command.
+//!
+//! Owns: the search for default files, and Compose's own variables. Does not know: their content.
+
+use std::io::{ErrorKind, Read};
+use std::path::Path;
+
+use compose::{Environment, Options, Project, Target, path};
+
+use crate::error::CliError;
+
+/// Options that `compose` and `stack` share.
+#[derive(clap::Args, Debug, Default)]
+pub(crate) struct ProjectOptions {
+    /// File with variables for the Compose files, instead of `.env`
+    #[arg(long, value_name = "FILE")]
+    env_file: Vec<String>,
+    /// Enable the services of this profile
+    #[arg(long, value_name = "NAME")]
+    profile: Vec<String>,
+    /// Folder that relative paths begin at, instead of the first file's
+    #[arg(long, value_name = "FOLDER")]
+    project_directory: Option<String>,
+}
+
+impl From<compose::Error> for CliError {
+    fn from(error: compose::Error) -> Self {
+        Self::failed(error.to_string())
+    }
+}
+
+impl ProjectOptions {
+    /// Options for the model. Their files are empty where none is named and none is found.
+    pub(crate) fn find(&self, files: &[String], name: Option<&str>) -> Result<Options, CliError> {
+        let here = std::env::current_dir();
+        let here = here.map_err(|error| CliError::failed(format!("no current folder: {error}")))?;
+        let absolute = |file: &str| path::clean(&path::join(&here.to_string_lossy(), file));
+        let text = |(key, value): (std::ffi::OsString, std::ffi::OsString)| {
+            Some((key.into_string().ok()?, value.into_string().ok()?))
+        };
+        let mut environment: Environment = std::env::vars_os().filter_map(text).collect();
+        let env_files = listed(&self.env_file, &environment, "COMPOSE_ENV_FILES", ',');
+        let env_files: Vec<String> = env_files.into_iter().map(absolute).collect();
+        let dir = self.project_directory.as_deref().map(absolute);
+        let start = dir.clone().unwrap_or_else(|| absolute("."));
+        if files.is_empty() {
+            // `.env` may name the files.
+            environment = compose::environment(&environment, &env_files, &start, &read_file)?;
+        }
+        let mut files: Vec<String> =
+            listed(files, &environment, "COMPOSE_FILE", ':').into_iter().map(absolute).collect();
+        if files.is_empty() {
+            files = Path::new(&start).ancestors().find_map(default_files).unwrap_or_default();
+        }
+        let name = name.or(environment.get("COMPOSE_PROJECT_NAME").map(String::as_str));
+        let (name, dir) = (name.unwrap_or_default().to_owned(), dir.unwrap_or_default());
+        let (profiles, services) = (self.profile.clone(), Vec::new());
+        Ok(Options { files, dir, name, environment, env_files, profiles, services })
+    }
+}
+
+/// The values of an option, or else those of a variable.
+fn listed<'a>(given: &'a [String], all: &'a Environment, name: &str, mark: char) -> Vec<&'a str> {
+    match all.get(name).filter(|_| given.is_empty()) {
+        Some(list) => list.split_terminator(mark).collect(),
+        None => given.iter().map(String::as_str).collect(),
+    }
+}
+
+fn default_files(dir: &Path) -> Option<Vec<String>> {
+    let find = |part: &str| {
+        let names =
+            ["compose{}.yaml", "compose{}.yml", "docker-compose{}.yml", "docker-compose{}.yaml"];
+        let mut paths = names.into_iter().map(|name| dir.join(name.replace("{}", part)));
+        paths.find(|path| path.is_file()).map(|path| path.to_string_lossy().into_owned())
+    };
+    Some([find("")?].into_iter().chain(find(".override")).collect())
+}
+
+pub(crate) fn load(options: &Options) -> Result<Project, CliError> {
+    if options.files.is_empty() {
+        let error = CliError::failed("no compose.yaml in this folder or above it");
+        return Err(error.hint("name a file with -f"));
+    }
+    let project = compose::load(options, &read_file)?;
+    project.warnings.iter().for_each(|warning| eprintln!("WARNING: {warning}"));
+    Ok(project)
+}
+
+/// Fails with all of these faults at once, one a line.
+pub(crate) fn refuse(
+    project: &Project,
+    target: Target,
+    more: Vec<compose::Error>,
+) -> Result<(), CliError> {
+    let mut all = [project.refusals(target), more].concat();
+    all.sort_by_key(|error| (error.place.file.clone(), error.place.line));
+    let lines: Vec<String> = all.iter().map(ToString::to_string).collect();
+    if lines.is_empty() { Ok(()) } else { Err(CliError::failed(lines.join("\nshoal: "))) }
+}
+
+/// The file `-` is the standard input. A folder counts as no file: Python's `.env` is often one.
+pub(crate) fn read_file(path: &str) -> Result<Option<Vec<u8>>, String> {
+    let mut bytes = Vec::new();
+    let mut read =
+        |file: &mut dyn Read| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
+    let result = match path.ends_with("/-") {
+        true => read(&mut std::io::stdin()),
+        false => std::fs::File::open(path).and_then(|mut file| read(&mut file)),
+    };
+    match result {
+        Ok(..=FILE_BYTES_MAX) => Ok(Some(bytes)),
+        Ok(_) => Err(format!("it has more than {FILE_BYTES_MAX} bytes")),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::IsADirectory) => {
+            Ok(None)
+        }
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+const FILE_BYTES_MAX: usize = 8 << 20;

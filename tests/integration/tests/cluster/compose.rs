@@ -1,0 +1,276 @@
+//! One Compose file on a node and on a cluster, by Shoal's commands and by docker's plugin.
+//!
+//! `COMPOSE_FILES=FOLDER` adds the public examples in its `awesome-compose`.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use integration::{Answer, Host, LONG, Lab, SHORT, booted, joined, program, wait_until};
+use serde_json::{Value, json};
+
+/// A project's folder, and the node that is asked.
+struct Site<'a> {
+    host: &'a Host,
+    dir: PathBuf,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Tool {
+    Shoal,
+    Plugin,
+}
+
+const PLUGIN: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/clients/compose/bin/docker-compose");
+
+/// Docker's plugin, or Shoal once more where that is not installed.
+fn other_tool() -> Tool {
+    if Path::new(PLUGIN).is_file() {
+        return Tool::Plugin;
+    }
+    eprintln!("docker compose is left out: tests/clients/docker installs it");
+    Tool::Shoal
+}
+
+impl<'a> Site<'a> {
+    /// Gives every host the image `box:1`, which is busybox.
+    fn new(lab: &'a Lab) -> Self {
+        let site = Self { host: lab.host(1), dir: lab.folder().join("shop") };
+        let script = "mkdir -p bin shop/src && cp /bin/busybox bin && bin/busybox --install bin && \
+                      tar cf box.tar bin";
+        assert!(
+            Command::new("sh")
+                .args(["-c", script])
+                .current_dir(lab.folder())
+                .status()
+                .unwrap()
+                .success()
+        );
+        for host in lab.hosts() {
+            let archive = lab.folder().join("box.tar");
+            host.shoal(&["import", archive.to_str().unwrap(), "box:1"]).unwrap().ok().unwrap();
+        }
+        site.write("compose.yml", include_str!("compose.yml"));
+        site.write("compose.override.yml", include_str!("compose.override.yml"));
+        site.write(".env", "TOKEN=one");
+        site
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        fs::write(self.dir.join(file), text).unwrap();
+    }
+
+    fn command(&self, tool: Tool, line: &str) -> (PathBuf, Vec<String>) {
+        let (program, line) = match tool {
+            Tool::Plugin => (PLUGIN.into(), line.strip_prefix("compose ").unwrap().to_owned()),
+            Tool::Shoal => {
+                let line = format!("-H unix://{} {line}", self.host.socket().display());
+                (program("shoal", "SHOAL_BIN", false).unwrap(), line)
+            }
+        };
+        (program, line.split(' ').map(str::to_owned).collect())
+    }
+
+    fn ask(&self, tool: Tool, line: &str) -> Answer {
+        let (program, args) = self.command(tool, line);
+        let args: Vec<&str> = args.iter().map(String::as_str).collect();
+        self.host.docker_of(&program, &self.dir, &args).unwrap()
+    }
+
+    fn shoal(&self, line: &str) -> String {
+        self.ask(Tool::Shoal, line).ok().expect(line).trim().to_owned()
+    }
+
+    fn compose(&self, tool: Tool, line: &str) -> String {
+        let answer = self.ask(tool, &format!("compose {line}")).ok();
+        answer.unwrap_or_else(|error| panic!("{tool:?} {line}: {error}")).trim().to_owned()
+    }
+
+    fn token(&self) -> String {
+        let url = format!("http://{}:8080/token", self.host.address());
+        self.host.inside("busybox", &["wget", "-Y", "off", "-qO-", &url]).unwrap().ok().unwrap()
+    }
+
+    /// `watch` copies a file that is there, and removes it when it goes.
+    fn check_watch(&self, tool: Tool) {
+        let (program, args) = self.command(tool, "compose watch --no-up");
+        let mut command = Command::new(program);
+        command.env("DOCKER_HOST", format!("unix://{}", self.host.socket().display()));
+        command.env("XDG_RUNTIME_DIR", &self.dir).current_dir(&self.dir).args(args);
+        let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        let inside = || self.ask(Tool::Shoal, "exec shop-web-1 ls /src").out;
+        self.write("src/skipped.tmp", "");
+        // Written again and again: nothing says when the command has begun to look.
+        let copied = wait_until("the file to come", SHORT, || {
+            self.write("src/page", "new");
+            Ok(inside() == "page\n")
+        });
+        fs::remove_file(self.dir.join("src/page")).unwrap();
+        let removed = wait_until("the file to go", SHORT, || Ok(inside().is_empty()));
+        child.kill().and(child.wait()).unwrap();
+        copied.and(removed).unwrap();
+    }
+}
+
+#[test]
+fn both_tools_manage_one_project() {
+    let lab = booted(1).unwrap();
+    let (site, other) = (Site::new(&lab), other_tool());
+    let ids = |services: &str| site.shoal(&format!("compose ps -aq {services}"));
+    site.shoal("compose up --wait");
+    let (db, mut web) = (ids("db migrate"), ids("web side"));
+    site.shoal("compose exec web touch /scratch/kept");
+    assert_eq!(site.token(), "one");
+    assert_eq!(site.shoal("compose exec web stat -c %u:%a /run/secrets/token"), "7:440");
+    for (version, [first, second]) in [(2, [Tool::Shoal, other]), (3, [other, Tool::Shoal])] {
+        site.write(".env", &format!("TOKEN=one\nVERSION={version}"));
+        site.compose(first, "up -d");
+        assert!(ids("web side").lines().all(|id| !web.contains(id)), "{first:?} replaces both");
+        web = ids("web side");
+        site.compose(second, "up -d");
+        assert_eq!((&ids("db migrate"), &ids("web side")), (&db, &web), "{second:?} keeps all");
+        assert_eq!(site.compose(second, "exec -T web ls /scratch"), "kept");
+        assert_eq!(site.compose(second, "logs web"), format!("web-1  | serving {version}"));
+    }
+    assert!(site.shoal("compose exec db cat /data/hooks").starts_with("before.after.end.after."));
+    for line in
+        ["ps -a --format {{.Name}}:{{.Service}}:{{.State}}:{{.Ports}}", "port web 80", "ls -q"]
+    {
+        assert_eq!(site.compose(Tool::Shoal, line), site.compose(other, line));
+    }
+    // The name that a replacement has when it is interrupted.
+    site.shoal("rename shop-db-1 0123456789ab_shop-db-1");
+    site.shoal("compose up -d db");
+    assert_eq!(site.shoal("compose ps --format {{.Name}} db"), "shop-db-1");
+    site.compose(other, "down");
+    assert_eq!(site.shoal("volume ls -q --filter name=shop"), "shop_data");
+    site.shoal("compose -p shop down -v");
+    assert_eq!(site.shoal("ps -aq") + &site.shoal("volume ls -q --filter name=shop"), "");
+}
+
+#[test]
+fn each_command_has_the_same_effect_with_both_tools() {
+    let lab = booted(1).unwrap();
+    let site = Site::new(&lab);
+    fs::remove_file(site.dir.join("compose.override.yml")).unwrap();
+    for tool in [Tool::Shoal, other_tool()] {
+        let after = |line: &str| {
+            site.compose(tool, line);
+            site.shoal("compose ps -a --format {{.State}} db web").replace('\n', " ")
+        };
+        assert_eq!(after("create"), "created created");
+        assert_eq!(after("start web"), "running running");
+        assert_eq!(site.compose(tool, "run --rm -T --no-deps migrate"), "rows");
+        assert_eq!(site.ask(tool, "compose run --rm --no-deps web ls /none").code, 1);
+        assert!(site.compose(tool, "top db").contains("httpd -f"));
+        site.compose(tool, "cp .env web:/copy");
+        assert_eq!(site.shoal("exec shop-web-1 cat /copy"), "TOKEN=one");
+        site.check_watch(tool);
+        assert_eq!(after("pause web"), "running paused");
+        assert_eq!(after("unpause web"), "running running");
+        assert_eq!(after("stop web"), "running exited");
+        assert_eq!(after("restart web"), "running running");
+        let events = site.ask(tool, "compose events --json --since 1h --until 0s web").out;
+        assert!(events.contains(r#""action":"restart""#), "{tool:?}: {events}");
+        assert_eq!(after("kill web"), "running exited");
+        assert_eq!(after("rm -f web"), "running");
+        assert_eq!(after("scale db=2"), "running running");
+        assert_eq!(after("down -v"), "");
+        let job = "services: {job: {image: 'box:1', command: sh -c 'echo hi; exit 3'}}";
+        site.write("job.yml", job);
+        let ended = site.ask(tool, "compose -f job.yml up --exit-code-from job");
+        assert!(ended.code == 3 && ended.out.contains("job-1  | hi"), "{tool:?}: {ended:?}");
+        site.compose(tool, "down --remove-orphans");
+        assert_eq!(site.shoal("ps -aq") + &site.shoal("network ls -q --filter name=shop"), "");
+    }
+}
+
+#[test]
+fn a_stack_changes_what_its_diff_shows_and_nothing_else() {
+    let lab = joined(1, 1).unwrap();
+    let site = Site::new(&lab);
+    let refusal = site.ask(Tool::Shoal, "stack deploy").failure().unwrap();
+    assert!(refusal.contains("compose.override.yml:10:5: services.side.volumes_from"), "{refusal}");
+    assert_eq!(site.shoal("network ls -q --filter name=shop"), "");
+    fs::remove_file(site.dir.join("compose.override.yml")).unwrap();
+    // The job fails unless it waits for the database.
+    site.shoal("stack deploy");
+    assert_eq!(site.token(), "one");
+    assert!(site.shoal("exec shop_web.1 df -k /dev/shm").contains(" 1024 "));
+    site.shoal("exec shop_web.1 test -c /dev/sink");
+    let state = || site.shoal("stack ps -q shop") + &site.shoal("secret inspect shop_token");
+    let before = state();
+    assert_eq!(site.shoal("stack diff --exit-code"), "No changes.");
+    site.shoal("stack deploy");
+    site.write(".env", "TOKEN=two\nVERSION=2");
+    let diff = site.ask(Tool::Shoal, "stack diff --exit-code");
+    let change = "~ service shop_web\n    Env: - \"VERSION=1\"\n    Env: + \"VERSION=2\"\n";
+    assert!(diff.out.starts_with("~ secret shop_token") && diff.out.ends_with(change), "{diff:?}");
+    assert_eq!((diff.code, state()), (2, before));
+    site.write(".env", "TOKEN=two");
+    site.shoal("stack deploy");
+    assert_eq!(site.token(), "two");
+    assert_eq!(site.shoal("stack ls --format {{.Name}}:{{.Services}}"), "shop:3");
+    site.shoal("stack rm shop");
+    for kind in ["service", "secret", "network"] {
+        assert_eq!(site.shoal(&format!("{kind} ls -q --filter name=shop")), "");
+    }
+}
+
+/// A resolved model with small images, health checks and folders; `None` if it needs a build.
+fn with_stand_ins(mut model: Value, dir: &Path) -> Option<Value> {
+    for service in model["services"].as_object_mut()?.values_mut() {
+        if service.get("build").is_some() {
+            return None;
+        }
+        (service["image"], service["init"]) = (json!("box:1"), json!(true));
+        (service["entrypoint"], service["command"]) = (Value::Null, json!(["sleep", "600"]));
+        if let Some(check) = service.get_mut("healthcheck") {
+            *check = json!({ "test": ["CMD", "true"], "interval": "200ms" });
+        }
+        let mounts = service.get_mut("volumes").and_then(Value::as_array_mut);
+        for mount in mounts.into_iter().flatten().filter(|mount| mount["type"] == "bind") {
+            mount["source"] = json!(dir.join("src"));
+        }
+    }
+    Some(model)
+}
+
+#[test]
+fn public_examples_come_up_with_all_three_commands() {
+    let Some(folder) = std::env::var_os("COMPOSE_FILES") else {
+        return eprintln!("public Compose files are skipped: COMPOSE_FILES is not set");
+    };
+    let lab = joined(1, 2).unwrap();
+    let (site, mut count) = (Site::new(&lab), 0);
+    fs::remove_file(site.dir.join("compose.override.yml")).unwrap();
+    let examples = fs::read_dir(Path::new(&folder).join("awesome-compose")).unwrap();
+    for example in examples.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()) {
+        let config =
+            format!("compose --project-directory {} config --format json", example.display());
+        let model = site.ask(Tool::Shoal, &config).json().unwrap();
+        let Some(mut model) = with_stand_ins(model, &site.dir) else { continue };
+        let services = model["services"].as_object().unwrap().len();
+        eprintln!("{}: {services} services", model["name"]);
+        site.write("compose.yml", &format!("{model:#}"));
+        for [first, second] in [[Tool::Plugin, Tool::Shoal], [Tool::Shoal, Tool::Plugin]] {
+            site.compose(first, "up --wait");
+            let ids = site.shoal("compose ps -q");
+            site.compose(second, "up -d");
+            assert_eq!((site.shoal("compose ps -q"), ids.lines().count()), (ids, services));
+            site.compose(second, "down -v");
+        }
+        // Most examples have this one field that a stack refuses.
+        for service in model["services"].as_object_mut().unwrap().values_mut() {
+            service.as_object_mut().unwrap().remove("container_name");
+        }
+        site.write("compose.yml", &format!("{model:#}"));
+        site.shoal("stack deploy");
+        assert_eq!(site.shoal("stack diff"), "No changes.");
+        site.shoal(&format!("stack rm {}", model["name"].as_str().unwrap()));
+        wait_until("its tasks to go", LONG, || Ok(site.shoal("ps -q").is_empty())).unwrap();
+        count += 1;
+    }
+    assert!(count > 0);
+}
