@@ -29,13 +29,14 @@ fn written(tty: bool, told: StreamEvent) -> Option<Bytes> {
 
 /// The output, for a client that only reads.
 pub(crate) fn output(
-    reader: Reader,
+    streams: (Reader, Writer),
     tty: bool,
 ) -> impl futures::Stream<Item = Result<Bytes, std::convert::Infallible>> + Send {
-    let told = futures::stream::unfold(reader, |mut reader| async move {
+    // The shim takes a writer that is dropped for a client that is gone.
+    let told = futures::stream::unfold(streams, |(mut reader, writer)| async move {
         match reader.next().await? {
             StreamEvent::Ended(_) => None,
-            told => Some((told, reader)),
+            told => Some((told, (reader, writer))),
         }
     });
     told.filter_map(move |told| async move { written(tty, told).map(Ok) })

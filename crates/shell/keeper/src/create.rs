@@ -18,7 +18,7 @@ use crate::settings::container_in;
 use crate::{Keeper, Link, MountPoint, Settings, find, locked, spec};
 
 impl Keeper {
-    /// Makes a container; an empty name gets a random one. Returns the id for clients, and warnings.
+    /// Makes a container; an empty name gets a random one. Returns its long id, and warnings.
     pub async fn create(
         &self,
         name: &str,

@@ -1,6 +1,7 @@
 //! Events of this node: of its containers, images, networks and volumes.
 //!
-//! Owns: their order, their times and a short history. Does not know: filters, the cluster's events.
+//! Owns: their order, their times and a short history.
+//! Does not know: filters, the cluster's events.
 //! Invariant: no time repeats, and a reader misses none: one that falls behind is cut off.
 
 use std::collections::VecDeque;

@@ -22,7 +22,6 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use membership::Node;
-use ports::runtime::Runtime as _;
 use tokio::task::JoinSet;
 use types::Fault;
 
@@ -78,26 +77,20 @@ impl Keeper {
 
     async fn adopt(&self, id: &str, bytes: &[u8], attached: bool) {
         let runtime = &self.node().runtime;
-        match serde_json::from_slice::<Settings>(bytes) {
-            Ok(settings) => {
-                locked(&self.0.names).insert(settings.name.clone(), id.to_owned());
-                // A rename stores the settings first.
-                if runtime.facts(id).is_some_and(|facts| facts.name != settings.name)
-                    && let Err(error) = runtime.rename(id, &settings.name).await
-                {
-                    tracing::warn!(container.id = id, %error, "rename not finished");
-                }
-                let running = self.has_process(id);
-                self.insert(id, settings).publish(|now| {
-                    (now.running, now.attached) = (running, attached);
-                });
-            }
-            // Only the files of `--rm` are not synced, and a power cut may cut those short.
-            Err(error) if error.is_eof() => drop(runtime.remove(id).await),
-            Err(error) => {
-                tracing::error!(container.id = id, %error, "unreadable settings: left as it is");
-            }
+        let Some(facts) = runtime.facts(id) else { return };
+        let settings = serde_json::from_slice(bytes).unwrap_or_else(|error| {
+            tracing::error!(container.name = facts.name, %error, "settings are damaged");
+            Settings::salvaged(&facts)
+        });
+        // A rename stores the settings first.
+        if facts.name != settings.name
+            && let Err(error) = runtime.rename(id, &settings.name).await
+        {
+            tracing::warn!(container.id = id, %error, "rename not finished");
         }
+        locked(&self.0.names).insert(settings.name.clone(), id.to_owned());
+        let running = self.has_process(id);
+        self.insert(id, settings).publish(|now| (now.running, now.attached) = (running, attached));
     }
 
     /// Ends the loops. Containers go on.

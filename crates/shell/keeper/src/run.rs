@@ -22,7 +22,6 @@ impl Keeper {
         let (wishes, clients): (Vec<Attach>, Vec<_>) = waiting.unzip();
         (turn.stop, turn.blocked_since) = (None, None);
         let result = self.begin_run(container, wishes).await.map(|streams| {
-            container.publish(|now| now.running = true);
             self.emit_mounts(container, "mount");
             self.emit_endpoints(container, "connect");
             self.events().standalone(container, "start", &[]);
@@ -57,10 +56,11 @@ impl Keeper {
             (inner.netns, inner.hosts) = (setup.netns, setup.hosts);
             inner.resolv_conf = setup.resolv_conf;
         }
-        let run = settings.record.run;
-        container.publish(|now| now.settings = Arc::new(settings));
-        runtime.arm(&config, run).await.map_err(fault::of_start)?;
-        runtime.start_attached(&container.id, clients).await.map_err(fault::of_start)
+        runtime.arm(&config, settings.record.run).await.map_err(fault::of_start)?;
+        let streams =
+            runtime.start_attached(&container.id, clients).await.map_err(fault::of_start)?;
+        container.publish(|now| (now.settings, now.running) = (Arc::new(settings), true));
+        Ok(streams)
     }
 
     /// Finds the containers whose namespaces this one shares.

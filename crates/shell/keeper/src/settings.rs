@@ -5,7 +5,7 @@
 
 use base::Millis;
 use engine::object::create::{Config, EndpointSettings, HostConfig};
-use lifecycle::keep::{Policy, RunRecord};
+use lifecycle::keep::{Goal, Policy, RunRecord};
 use serde::{Deserialize, Serialize};
 use types::{Mount, MountKind, limits};
 
@@ -50,6 +50,13 @@ pub struct Link {
 }
 
 impl Settings {
+    /// Stands in for a file that is damaged. The container goes on, and its user can still copy
+    /// its files out and remove it.
+    pub(crate) fn salvaged(facts: &runtime::ContainerFacts) -> Self {
+        let record = RunRecord { goal: Goal::LastRun, run: facts.run, ..RunRecord::default() };
+        Self { name: facts.name.clone(), record, ..Self::default() }
+    }
+
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("all keys of maps are strings")
     }
@@ -87,4 +94,18 @@ impl Settings {
 /// The `X` of a namespace mode `container:X`.
 pub(crate) fn container_in(mode: &str) -> Option<&str> {
     mode.strip_prefix("container:")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Never change the sample; add new ones.
+    #[test]
+    fn recorded_settings_are_read_whole() {
+        let text = include_str!("../tests/recorded/settings-1.json");
+        let settings: Settings = serde_json::from_str(text).unwrap();
+        assert_eq!((settings.policy(), settings.record.exit.code), (Policy::OnFailure(2), 3));
+        assert_eq!(String::from_utf8(settings.to_bytes()).unwrap(), text.trim_end());
+    }
 }

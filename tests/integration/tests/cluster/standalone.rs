@@ -75,6 +75,18 @@ fn a_container_outlives_the_daemon_and_the_cluster() {
     assert_eq!(field(host, "keep", ".State.Pid"), pid);
     docker(host, "restart keep");
     wait_until("the layer of both runs", LONG, || Ok(written(host, "runs") == "x\nx\n")).unwrap();
+    // Damaged settings cost neither the process nor its files.
+    let dir = std::path::PathBuf::from(field(host, "keep", ".HostsPath"));
+    host.kill().unwrap();
+    std::fs::File::options()
+        .write(true)
+        .open(dir.with_file_name("settings"))
+        .unwrap()
+        .set_len(9)
+        .unwrap();
+    host.start().unwrap();
+    assert_eq!(docker(host, "exec keep /bin/sh -c cat</runs"), "x\nx");
+    docker(host, "rm -f keep");
 }
 
 #[test]

@@ -72,7 +72,7 @@ pub fn merge_config(config: &mut Config, image: Config) -> Result<(), Fault> {
         }
         fill(&mut config.entrypoint, image.entrypoint);
     } else if *config.entrypoint == [""] {
-        config.entrypoint = Words::from(Vec::new());
+        config.entrypoint = Words::default();
     }
     if let Some(mut theirs) = image.healthcheck {
         let own = config.healthcheck.get_or_insert_default();

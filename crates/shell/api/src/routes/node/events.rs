@@ -101,7 +101,11 @@ pub(crate) async fn follow(keeper: Keeper, request: ApiRequest) -> Answer {
     let (own_past, own_coming) = keeper.events().follow();
     let mut past: Vec<Event> = past.into_iter().map(shown).chain(own_past).collect();
     past.sort_by_key(|event| event.time_nano);
-    past.retain(|_| wanted.since.is_some() || wanted.until.is_some());
+    let first_ns = exact_ns(request.query.get("since")).unwrap_or(0);
+    past.retain(|event| {
+        let is_new = event.scope != "local" || event.time_nano >= first_ns;
+        is_new && (wanted.since.is_some() || wanted.until.is_some())
+    });
     // The end of either source ends both.
     let with_end =
         |events: BoxStream<'static, Event>| events.map(Some).chain(futures::stream::iter([None]));
@@ -120,6 +124,12 @@ pub(crate) async fn follow(keeper: Keeper, request: ApiRequest) -> Answer {
     let version = request.version();
     let events = events.map(move |event| in_version(&event, version));
     Ok(engine::lines_as(engine::kind_of_lines(request.headers()), events))
+}
+
+/// Reads `SECONDS.NANOSECONDS`, with which clients go on right after the last event that they saw.
+fn exact_ns(text: &str) -> Option<u64> {
+    let (seconds, nanos) = types::parse_decimal(text)?;
+    seconds.checked_mul(1_000_000_000)?.checked_add(nanos)
 }
 
 /// Clients before API 1.52 may read the fields that docker's first events had.

@@ -178,7 +178,7 @@ fn answer(
         Err(error) => return Err(fault(&error)),
     };
     let Some(hijack) = request.hijack() else {
-        return Ok(engine::stream(kind, attached::output(streams.0, tty)));
+        return Ok(engine::stream(kind, attached::output(streams, tty)));
     };
     let (response, taken) = hijack.grant(kind);
     tokio::spawn(async move {

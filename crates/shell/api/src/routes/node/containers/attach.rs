@@ -52,7 +52,7 @@ pub(crate) async fn streams(keeper: Keeper, mut request: ApiRequest) -> Answer {
     let kind = engine::output_kind(tty);
     let Some(hijack) = request.hijack() else {
         let live = live.into_stream().filter_map(ready);
-        let live = live.flat_map(move |(reader, _)| attached::output(reader, tty));
+        let live = live.flat_map(move |streams| attached::output(streams, tty));
         return Ok(engine::stream(kind, past.map(Ok::<_, Infallible>).chain(live)));
     };
     let (response, taken) = hijack.grant(kind);

@@ -57,7 +57,8 @@ async fn check_platform(node: &Node, image: &str, platform: &str) -> Result<(), 
     }
     let name = images::read_name(image)?.to_string();
     let message = format!(
-        "image with reference {} was found but does not provide the specified platform ({platform})",
+        "image with reference {} was found but does not provide the specified platform \
+         ({platform})",
         engine::object::familiar(&name)
     );
     Err(Fault::new(ErrorCode::NotFound, message))

@@ -7,7 +7,7 @@ use base::Timestamp;
 use engine::object::add_settings;
 use engine::object::create::EndpointSettings;
 use engine::{Answer, ApiRequest};
-use keeper::{Keeper, Link, Settings, find};
+use keeper::{Keeper, Link, Settings, Status, find};
 use membership::Node;
 use runtime::{ContainerFacts, HealthReport, MountFacts};
 use serde_json::{Map, Value, json};
@@ -207,7 +207,10 @@ fn health(view: &ContainerView) -> Option<Value> {
             "Output": check.output,
         })
     };
-    (status != "none" || !facts.checks.is_empty()).then(|| {
+    let asked = view.settings.as_ref().and_then(|settings| settings.config.healthcheck.as_ref());
+    let was_checked =
+        view.status == Status::Exited && asked.is_some_and(|check| check.test.len() > 1);
+    (status != "none" || was_checked || !facts.checks.is_empty()).then(|| {
         json!({
             "Status": if status == "none" { "unhealthy" } else { status },
             "FailingStreak": view.failing_streak(),
