@@ -93,6 +93,11 @@ impl NodeNetwork {
         self.encryption.news.notified().await;
     }
 
+    /// Has the node described anew at once: managers refuse subnets that overlap its routes.
+    pub(super) fn announce_routes(&self) {
+        self.encryption.news.notify_one();
+    }
+
     /// Makes the keys those that are wanted, and tells the data path.
     pub(super) async fn settle_keys(&self) -> Result<()> {
         let mut told = self.encryption.told.lock().await;

@@ -193,6 +193,7 @@ impl NodeNetwork {
 
     async fn make(&self, network: LocalNetwork) -> Result<(), Fault> {
         self.lay(&network).await?;
+        self.announce_routes();
         if let Err(error) = self.own.db.put(&network) {
             // What is not on disk must not be in the kernel.
             self.path.remove_local(network.id).await?;
@@ -231,6 +232,7 @@ impl NodeNetwork {
             return Err(Fault::new(ErrorCode::Internal, chain(&error).to_string()));
         }
         self.own.lock().remove(&network.id);
+        self.announce_routes();
         self.tell_names().await;
         Ok(())
     }
