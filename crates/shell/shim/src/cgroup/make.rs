@@ -265,6 +265,8 @@ const CONTROLLERS: [&str; 6] = ["cpu", "cpuset", "io", "memory", "pids", "hugetl
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::process::CommandExt;
+
     use super::*;
     use crate::oci::Pids;
 
@@ -346,8 +348,11 @@ mod tests {
         let dirs = cgroups.dirs(&group);
         let limits = dirs.iter().filter_map(|dir| fs::read_to_string(dir.join("pids.max")).ok());
         assert_eq!(limits.collect::<Vec<_>>(), ["7\n"]);
-        let mut child = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
-        cgroups.join(&group, child.id() as i32, false).unwrap();
+        let (mut sleep, own) =
+            (std::process::Command::new("sleep"), (cgroups.clone(), group.clone()));
+        // SAFETY: the child allocates and writes files; the C library's fork leaves malloc usable.
+        unsafe { sleep.pre_exec(move || own.0.join(&own.1, false)) };
+        let mut child = sleep.arg("1000").spawn().unwrap();
         assert_eq!(cgroups.processes(&group), [child.id() as i32]);
         child.kill().unwrap();
         child.wait().unwrap();
