@@ -87,6 +87,10 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         ]),
         "image_archive" => vec![archive()],
         "image_documents" => texts(&[CONFIG, MANIFEST, INDEX]),
+        "image_changes" => texts(&[
+            "ENV A=1 B=\"${A:-x} y\"\nCMD [\"a\"]\nEXPOSE 80-81/udp\nWORKDIR $A",
+            "HEALTHCHECK --interval=5s CMD true\nLABEL a='b'\nVOLUME /a",
+        ]),
         "image_name" => texts(&[
             "busybox",
             "docker.io/library/busybox:1.36",

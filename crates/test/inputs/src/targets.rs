@@ -25,7 +25,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 29] = [
+pub const TARGETS: [Target; 30] = [
     Target { name: "api_body", run: api_body },
     Target { name: "compose_file", run: compose_file },
     Target { name: "container_request", run: container_request },
@@ -47,6 +47,7 @@ pub const TARGETS: [Target; 29] = [
     Target { name: "template", run: template },
     Target { name: "image_archive", run: image_archive },
     Target { name: "image_documents", run: runtime::fuzzing::image_documents },
+    Target { name: "image_changes", run: runtime::fuzzing::image_changes },
     Target { name: "image_name", run: image_name },
     Target { name: "constraint", run: constraint },
     Target { name: "schedule", run: schedule },
