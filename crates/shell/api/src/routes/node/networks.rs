@@ -95,7 +95,7 @@ fn status(view: &NetworkView) -> Option<serde_json::Value> {
 /// Docker has 409 for a name that is taken only, and 403 for other conflicts of a node's networks.
 fn forbidden(fault: Fault) -> Fault {
     match fault.code == ErrorCode::Conflict && !fault.message.ends_with("already exists") {
-        true => Fault::new(ErrorCode::PermissionDenied, fault.message).hint(fault.hint),
+        true => Fault { code: ErrorCode::PermissionDenied, ..fault },
         false => fault,
     }
 }
