@@ -66,7 +66,8 @@ fn logs_that_are_followed_show_tasks_that_start_later() {
     let lab = joined(1, 0).unwrap();
     let first = lab.host(1);
     let shoal = |args: &[&str]| first.shoal(args).unwrap().ok().unwrap();
-    shoal(&["service", "create", "-d", "--name", "web", IMAGE]);
+    let shell = "type=bind,source=/bin/busybox,target=/sh,readonly";
+    shoal(&["service", "create", "-d", "--name", "web", "--mount", shell, IMAGE]);
     first.wait_for_running("web", 1, LONG).unwrap();
     let path = lab.folder().join("followed");
     let url = format!("unix://{}", first.socket().display());
@@ -76,10 +77,17 @@ fn logs_that_are_followed_show_tasks_that_start_later() {
         .stdout(std::fs::File::create(&path).unwrap())
         .spawn()
         .unwrap();
+    // A task that is made before the follower has asked is no later one.
+    wait_until("the follower to listen", LONG, || {
+        shoal(&["exec", "web.1", "/sh", "-c", "echo probe >/proc/1/fd/1"]);
+        Ok(std::fs::metadata(&path)?.len() > 0)
+    })
+    .unwrap();
     let shown = |name: &str| {
         wait_until(&format!("a line of {name}"), LONG, || {
             let text = std::fs::read_to_string(&path)?;
-            anyhow::ensure!(text.contains(name), "{text}");
+            let is_own = |line: &str| line.contains(name) && !line.ends_with("probe");
+            anyhow::ensure!(text.lines().any(is_own), "{text}");
             Ok(true)
         })
         .unwrap();
