@@ -86,11 +86,30 @@ pub fn parse(build: Build) -> Result<Invocation, ExitCode> {
 }
 
 fn parse_words(build: Build, words: &[OsString]) -> Result<args::Args, clap::Error> {
+    if let Some(args) = parse_run(words) {
+        return Ok(args);
+    }
     // Values of flags are tried second, so that help and errors show flags without them.
     let matches = command(build).try_get_matches_from(words).or_else(|error| {
         with_flag_values(command(build)).try_get_matches_from(words).map_err(|_| error)
     })?;
     args::Args::from_arg_matches(&matches)
+}
+
+/// Reads a correct `run` without the definitions of all other commands: building those is nearly
+/// half of this process's work, and scripts start containers by the hundred.
+fn parse_run(words: &[OsString]) -> Option<args::Args> {
+    use clap::Args as _;
+    use commands::container::{Common, run::Run};
+
+    // Only `-H URL` may stand before it.
+    words.iter().take(4).find(|word| *word == "run")?;
+    let run = with_negative_numbers(Run::augment_args(clap::Command::new("run")));
+    let root = args::Global::augment_args(clap::Command::new("shoal")).subcommand(run);
+    let matches = root.try_get_matches_from(words).ok()?;
+    let run = Run::from_arg_matches(matches.subcommand_matches("run")?).ok()?;
+    let options = args::Global::from_arg_matches(&matches).ok()?;
+    Some(args::Args { options, command: args::Command::Common(Common::Run(Box::new(run))) })
 }
 
 /// Takes `--rm=true` and `-t=false`, as scripts for docker write them.
