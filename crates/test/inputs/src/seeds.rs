@@ -87,10 +87,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         ]),
         "image_archive" => vec![archive()],
         "image_documents" => texts(&[CONFIG, MANIFEST, INDEX]),
-        "image_changes" => texts(&[
-            "ENV A=1 B=\"${A:-x} y\"\nCMD [\"a\"]\nEXPOSE 80-81/udp\nWORKDIR $A",
-            "HEALTHCHECK --interval=5s CMD true\nLABEL a='b'\nVOLUME /a",
-        ]),
+        "image_changes" => texts(&IMAGE_CHANGES),
         "image_name" => texts(&[
             "busybox",
             "docker.io/library/busybox:1.36",
@@ -439,3 +436,8 @@ const COMPOSE_FILE: &str = "export A='1'\nB=\"$A\\n\" # b\0services:
   a: &a {image: '${A:-b}', ports: ['1-2:3-4/udp'], volumes: ['./a:/b:ro'], command: a 'b c'}
   b: {<<: *a, extends: a, depends_on: [a], user: !reset null, mem_limit: 1g, restart: on-failure:2}
 ";
+
+const IMAGE_CHANGES: [&str; 2] = [
+    "ENV A=1 B=\"${A:-x} y\"\nCMD [\"a\"]\nEXPOSE 80-81/udp\nWORKDIR $A",
+    "HEALTHCHECK --interval=5s CMD true\nLABEL a='b'\nVOLUME /a",
+];
