@@ -17,7 +17,6 @@ mod interpolate;
 mod load;
 mod merge;
 mod node;
-pub mod path;
 mod project;
 mod render;
 mod short;
@@ -25,6 +24,7 @@ pub mod stack;
 mod translate;
 mod yaml;
 
+pub use base::path;
 pub use error::{Error, Location};
 pub use load::{Options, ReadFile, environment, load};
 pub use node::{Node, Value};

@@ -141,19 +141,8 @@ impl Keys {
     /// # Errors
     /// Names the key that is none.
     pub(crate) fn parse(text: &str) -> Result<Self, Fault> {
-        let text = if text.is_empty() { "ctrl-p,ctrl-q" } else { text };
         let wrong = |key: &str| Fault::invalid("detachKeys", format!("Unknown character: '{key}'"));
-        let key = |key: &str| match (key.strip_prefix("ctrl-"), key.as_bytes()) {
-            (Some(letter), _) => match letter.as_bytes() {
-                [letter @ (b'a'..=b'z' | b'@' | b'[' | b'\\' | b']' | b'^' | b'_')] => {
-                    Ok(letter.to_ascii_uppercase() - b'@')
-                }
-                _ => Err(wrong(key)),
-            },
-            (None, [letter]) => Ok(*letter),
-            _ => Err(wrong(key)),
-        };
-        let wanted = text.split(',').map(key).collect::<Result<_, _>>()?;
+        let wanted = engine::detach_keys::parse(text).map_err(wrong)?;
         Ok(Self { wanted, seen: 0 })
     }
 

@@ -1,6 +1,6 @@
 //! The keys with which a user leaves a program running.
 //!
-//! Owns: their grammar, and noticing them. Does not know: streams.
+//! Owns: noticing them. Does not know: streams.
 //! Invariant: keys are only watched; the daemon holds them back and ends the stream.
 
 use std::str::FromStr;
@@ -14,7 +14,7 @@ pub(crate) struct DetachKeys {
 }
 
 impl DetachKeys {
-    pub(crate) const DEFAULT: &str = "ctrl-p,ctrl-q";
+    pub(crate) const DEFAULT: &str = engine::detach_keys::DEFAULT;
 
     pub(crate) fn text(&self) -> &str {
         &self.text
@@ -37,13 +37,8 @@ impl FromStr for DetachKeys {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let text = if text.is_empty() { Self::DEFAULT } else { text };
-        let byte = |key: &str| match (key.as_bytes(), key.strip_prefix("ctrl-").map(str::as_bytes))
-        {
-            ([plain], _) => Ok(*plain),
-            (_, Some([letter @ (b'a'..=b'z' | b'@' | b'['..=b'_')])) => Ok(letter & 0x1f),
-            _ => Err(format!("`{key}` is not a key: write for example ctrl-a,x")),
-        };
-        let bytes = text.split(',').map(byte).collect::<Result<_, _>>()?;
+        let bytes = engine::detach_keys::parse(text)
+            .map_err(|key| format!("`{key}` is not a key: write for example ctrl-a,x"))?;
         Ok(Self { text: text.to_owned(), bytes, seen: 0 })
     }
 }

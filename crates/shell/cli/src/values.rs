@@ -62,6 +62,15 @@ pub(crate) fn parse_scale(text: &str) -> Result<(String, u64), String> {
     Ok((name.to_owned(), count))
 }
 
+/// A size, or -1 for no limit.
+pub(crate) fn parse_swap(text: &str) -> Result<i64, String> {
+    if text == "-1" {
+        return Ok(-1);
+    }
+    let bytes = parse_bytes(text)?;
+    i64::try_from(bytes).map_err(|_| format!("`{text}` is too large"))
+}
+
 /// `key=value` of `--filter`.
 pub(crate) fn parse_filter(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {

@@ -7,6 +7,7 @@
 //! and never a wait without end.
 
 mod answer;
+pub mod detach_keys;
 mod fault;
 mod fold;
 mod frame;

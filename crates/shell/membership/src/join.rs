@@ -160,19 +160,31 @@ fn own_channel(address: &str, tls: &Arc<NodeTls>) -> Result<Channel, Status> {
     dial(address, connector)
 }
 
+/// Asks the leader with this node's certificate.
+async fn ask_as_member<T, F>(
+    tls: &Arc<NodeTls>,
+    managers: &[String],
+    call: impl Fn(Channel) -> F,
+) -> Result<T, Fault>
+where
+    F: Future<Output = Result<tonic::Response<T>, Status>>,
+{
+    ask_leader(managers, |address| {
+        let called = own_channel(&address, tls).map(&call);
+        async move { called?.await.map(tonic::Response::into_inner) }
+    })
+    .await
+}
+
 /// A new certificate for this node, with the role that the cluster wants it to have.
 pub(crate) async fn renew(
     tls: &Arc<NodeTls>,
     managers: &[String],
     key: &NodeKey,
 ) -> Result<IssueResponse, Fault> {
-    let csr = key.request().map_err(|error| Fault::new(ErrorCode::Internal, error.to_string()))?;
-    ask_leader(managers, |address| {
-        let (request, tls) = (v1::RenewRequest { csr: csr.clone() }, Arc::clone(tls));
-        async move {
-            let channel = own_channel(&address, &tls)?;
-            CertificatesClient::new(channel).renew(request).await.map(tonic::Response::into_inner)
-        }
+    let csr = &key.request().map_err(|error| internal(error.to_string()))?;
+    ask_as_member(tls, managers, |channel| async move {
+        CertificatesClient::new(channel).renew(v1::RenewRequest { csr: csr.clone() }).await
     })
     .await
 }
@@ -183,29 +195,22 @@ pub(crate) async fn join_managers(
     managers: &[String],
     own_address: &str,
 ) -> Result<u64, Fault> {
-    ask_leader(managers, |address| {
+    ask_as_member(tls, managers, |channel| async move {
         let format_level = types::limits::FORMAT_LEVEL;
         let request = v1::MembershipJoinRequest { address: own_address.to_owned(), format_level };
-        let tls = Arc::clone(tls);
-        async move {
-            let channel = own_channel(&address, &tls)?;
-            let joined = MembershipClient::new(channel).join(request).await?;
-            Ok(joined.into_inner().raft_id)
-        }
+        MembershipClient::new(channel).join(request).await
     })
     .await
+    .map(|joined| joined.raft_id)
 }
 
 /// Leaves the managers; returns once they have let this node go.
 pub(crate) async fn leave_managers(tls: &Arc<NodeTls>, managers: &[String]) -> Result<(), Fault> {
-    ask_leader(managers, |address| {
-        let tls = Arc::clone(tls);
-        async move {
-            let channel = own_channel(&address, &tls)?;
-            MembershipClient::new(channel).leave(v1::MembershipLeaveRequest {}).await.map(drop)
-        }
+    ask_as_member(tls, managers, |channel| async move {
+        MembershipClient::new(channel).leave(v1::MembershipLeaveRequest {}).await
     })
     .await
+    .map(drop)
 }
 
 /// Asks the leader about a network that a user names on this node.
@@ -214,13 +219,9 @@ pub(crate) async fn find_network(
     managers: &[String],
     text: &str,
 ) -> Result<v1::FoundNetwork, Fault> {
-    ask_leader(managers, |address| {
-        let (request, tls) = (v1::FindNetworkRequest { r#ref: text.to_owned() }, Arc::clone(tls));
-        async move {
-            let channel = own_channel(&address, &tls)?;
-            let found = DispatcherClient::new(channel).find_network(request).await;
-            found.map(tonic::Response::into_inner)
-        }
+    ask_as_member(tls, managers, |channel| async move {
+        let request = v1::FindNetworkRequest { r#ref: text.to_owned() };
+        DispatcherClient::new(channel).find_network(request).await
     })
     .await
 }
@@ -231,13 +232,8 @@ pub(crate) async fn connect_task(
     managers: &[String],
     request: &v1::ConnectTaskRequest,
 ) -> Result<v1::ConnectTaskResponse, Fault> {
-    ask_leader(managers, |address| {
-        let (request, tls) = (request.clone(), Arc::clone(tls));
-        async move {
-            let channel = own_channel(&address, &tls)?;
-            let connected = DispatcherClient::new(channel).connect_task(request).await;
-            connected.map(tonic::Response::into_inner)
-        }
+    ask_as_member(tls, managers, |channel| async move {
+        DispatcherClient::new(channel).connect_task(request.clone()).await
     })
     .await
 }
@@ -248,14 +244,11 @@ pub(crate) async fn disconnect_task(
     managers: &[String],
     request: &v1::DisconnectTaskRequest,
 ) -> Result<(), Fault> {
-    ask_leader(managers, |address| {
-        let (request, tls) = (request.clone(), Arc::clone(tls));
-        async move {
-            let channel = own_channel(&address, &tls)?;
-            DispatcherClient::new(channel).disconnect_task(request).await.map(drop)
-        }
+    ask_as_member(tls, managers, |channel| async move {
+        DispatcherClient::new(channel).disconnect_task(request.clone()).await
     })
     .await
+    .map(drop)
 }
 
 /// Puts a standalone container of this node on exactly the networks that the request names.
@@ -264,12 +257,8 @@ pub(crate) async fn set_guest(
     managers: &[String],
     request: &v1::Guest,
 ) -> Result<v1::Guest, Fault> {
-    ask_leader(managers, |address| {
-        let (request, tls) = (request.clone(), Arc::clone(tls));
-        async move {
-            let channel = own_channel(&address, &tls)?;
-            DispatcherClient::new(channel).set_guest(request).await.map(tonic::Response::into_inner)
-        }
+    ask_as_member(tls, managers, |channel| async move {
+        DispatcherClient::new(channel).set_guest(request.clone()).await
     })
     .await
 }

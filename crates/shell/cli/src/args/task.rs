@@ -9,7 +9,7 @@ use clap::ArgAction;
 use types::{DeviceRequest, FileReference, Mount, Ulimit};
 
 use crate::mounts::{Device, parse_device, parse_file, parse_gpus, parse_mount, parse_ulimit};
-use crate::values::{parse_bytes, parse_duration, parse_label};
+use crate::values::{parse_bytes, parse_duration, parse_label, parse_swap};
 
 /// Options of one value: `create` sets them, `update` changes those that are given.
 #[derive(clap::Args, Debug, Default)]
@@ -89,14 +89,6 @@ pub(crate) struct Container {
     /// Weight among containers that want more CPU than there is [default: 1024]
     #[arg(short = 'c', long, value_name = "N")]
     pub(crate) cpu_shares: Option<u64>,
-}
-
-fn parse_swap(text: &str) -> Result<i64, String> {
-    if text == "-1" {
-        return Ok(-1);
-    }
-    let bytes = parse_bytes(text)?;
-    i64::try_from(bytes).map_err(|_| format!("`{text}` is too large"))
 }
 
 /// Lists, as `create` has them.

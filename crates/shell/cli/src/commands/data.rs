@@ -156,12 +156,11 @@ async fn ls(daemon: &mut Daemon, kind: &str, args: &Ls) -> Result<(), CliError> 
     let mut all: Vec<Data> = daemon.list(&format!("/{kind}s"), &wanted(&args.filters)).await?;
     all.sort_by(|a, b| human::natural(&a.spec.name, &b.spec.name));
     let row = |one: &Data| -> Row {
-        let labels = one.spec.labels.iter().map(|(key, value)| format!("{key}={value}"));
         row_of(json!({
             "ID": one.id, "Name": one.spec.name, "Driver": "",
             "CreatedAt": human::ago(now(), one.created_at),
             "UpdatedAt": human::ago(now(), one.updated_at),
-            "Labels": labels.collect::<Vec<_>>().join(","),
+            "Labels": human::labels(&one.spec.labels),
         }))
     };
     let rows: Vec<Row> = all.iter().map(row).collect();

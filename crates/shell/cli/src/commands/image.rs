@@ -477,14 +477,12 @@ async fn history(daemon: &mut Daemon, args: &History) -> Result<(), CliError> {
     let row = |step: &Step| {
         let bare = step.id.strip_prefix("sha256:").unwrap_or(&step.id);
         let by = step.created_by.replace('\t', " ");
-        let is_long = by.chars().count() > CREATED_BY_CHARS_MAX;
-        let cut = || by.chars().take(CREATED_BY_CHARS_MAX - 1).chain(['…']).collect();
         let created = Timestamp(step.created * 1_000);
         row_of(json!({
             "ID": if args.no_trunc { step.id.clone() } else { human::short(bare) },
             "CreatedSince": if step.created == 0 { "N/A".into() } else { human::ago(now, created) },
             "CreatedAt": created.to_string(),
-            "CreatedBy": if is_long && !args.no_trunc { cut() } else { by },
+            "CreatedBy": if args.no_trunc { by } else { human::cut(&by, CREATED_BY_CHARS_MAX) },
             "Size": human::size(step.size), "Comment": step.comment,
         }))
     };

@@ -228,10 +228,9 @@ const NETWORKS: List = List {
 
 fn row(network: &Network, full: bool) -> Row {
     let id = if full { network.id.clone() } else { human::short(&network.id) };
-    let labels = network.labels.iter().map(|(key, value)| format!("{key}={value}"));
     row_of(json!({
         "ID": id, "Name": network.name, "Driver": network.driver, "Scope": network.scope,
-        "Labels": labels.collect::<Vec<_>>().join(","),
+        "Labels": human::labels(&network.labels),
     }))
 }
 

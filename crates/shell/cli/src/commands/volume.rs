@@ -136,10 +136,9 @@ async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
     let mut all = daemon.get::<Volumes>(&path).await?.volumes;
     all.sort_by(|a, b| human::natural(&a.name, &b.name));
     let row = |volume: &Volume| -> Row {
-        let labels = volume.labels.iter().map(|(key, value)| format!("{key}={value}"));
         row_of(json!({
             "Driver": volume.driver, "Name": volume.name, "Mountpoint": volume.mountpoint,
-            "Scope": "local", "Labels": labels.collect::<Vec<_>>().join(","),
+            "Scope": "local", "Labels": human::labels(&volume.labels),
         }))
     };
     let rows: Vec<Row> = all.iter().map(row).collect();

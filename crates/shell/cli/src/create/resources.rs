@@ -11,7 +11,7 @@ use types::Ulimit;
 
 use super::merged;
 use crate::mounts::parse_ulimit;
-use crate::values::{parse_bytes, parse_cpus};
+use crate::values::{parse_bytes, parse_cpus, parse_swap};
 
 // The part that `update` can change.
 #[derive(clap::Args, Debug, Serialize)]
@@ -119,13 +119,6 @@ fn parse_restart(text: &str) -> Result<Json, String> {
     let (name, count) = text.split_once(':').unwrap_or((text, "0"));
     let count: i64 = count.parse().map_err(|_| format!("`{count}` is not a number of retries"))?;
     Ok(json!({ "Name": name, "MaximumRetryCount": count }))
-}
-
-fn parse_swap(text: &str) -> Result<i64, String> {
-    match text {
-        "-1" => Ok(-1),
-        _ => i64::try_from(parse_bytes(text)?).map_err(|_| format!("`{text}` is too large")),
-    }
 }
 
 fn split_device(text: &str) -> Result<(&str, &str), String> {

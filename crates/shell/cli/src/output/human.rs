@@ -71,6 +71,19 @@ pub(crate) fn short(id: &str) -> String {
     id.chars().take(12).collect()
 }
 
+/// At most `width` characters, of which the last shows a cut.
+pub(crate) fn cut(text: &str, width: usize) -> String {
+    if text.chars().count() <= width {
+        return text.to_owned();
+    }
+    text.chars().take(width - 1).chain(['…']).collect()
+}
+
+/// `a=1,b=2`: labels as a column shows them.
+pub(crate) fn labels(labels: &types::Labels) -> String {
+    labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
+}
+
 /// First letter in upper case: `running` becomes `Running`.
 pub(crate) fn title(word: &str) -> String {
     let mut chars = word.chars();

@@ -175,15 +175,7 @@ fn check_volume(mount: &Mount, default_driver: &str) -> Result<(), Fault> {
 
 /// The shortest absolute path of the same meaning.
 fn clean(path: &str) -> String {
-    let mut parts = Vec::new();
-    for part in path.split('/') {
-        match part {
-            "" | "." => {}
-            ".." => drop(parts.pop()),
-            part => parts.push(part),
-        }
-    }
-    format!("/{}", parts.join("/"))
+    base::path::clean(&format!("/{path}"))
 }
 
 const PROPAGATIONS: [&str; 6] = ["private", "rprivate", "shared", "rshared", "slave", "rslave"];

@@ -24,7 +24,7 @@ struct Program {
     #[arg(short, long)]
     detach: bool,
     /// Keys that leave it running
-    #[arg(long, value_name = "KEYS", default_value = "ctrl-p,ctrl-q")]
+    #[arg(long, value_name = "KEYS", default_value = DetachKeys::DEFAULT)]
     detach_keys: DetachKeys,
     /// Variable of its environment
     #[arg(short, long, value_name = "NAME=VALUE")]

@@ -126,11 +126,11 @@ fn label_fields(template: &mut String) -> Vec<(String, String)> {
 }
 
 pub(crate) fn row(container: &Listed, in_full: bool, now: Timestamp) -> Row {
-    let fitted = |text: &str, width| if in_full { text.to_owned() } else { cut(text, width) };
+    let fitted =
+        |text: &str, width| if in_full { text.to_owned() } else { human::cut(text, width) };
     // A name with a slash in it is that of a link.
     let names = container.names.iter().map(|name| name.trim_start_matches('/'));
     let names: Vec<_> = names.filter(|name| in_full || !name.contains('/')).collect();
-    let labels = container.labels.iter().map(|(key, value)| format!("{key}={value}"));
     let mounts = container.mounts.iter().map(|ListedMount { name, source, .. }| {
         fitted(if name.is_empty() { source } else { name }, MOUNT_CHARS_MAX)
     });
@@ -154,19 +154,12 @@ pub(crate) fn row(container: &Listed, in_full: bool, now: Timestamp) -> Row {
         "RunningFor": human::ago(now, created), "CreatedAt": created.to_string(),
         "Status": container.status, "State": container.state,
         "Ports": port::column(&container.ports), "Names": names.join(","), "Size": size,
-        "Labels": labels.collect::<Vec<_>>().join(","),
+        "Labels": human::labels(&container.labels),
         "Mounts": mounts.collect::<Vec<_>>().join(","), "LocalVolumes": volumes.to_string(),
         "Networks": networks.map(|(name, _)| name.as_str()).collect::<Vec<_>>().join(","),
         "Platform": platform.collect::<Vec<_>>().join("/"),
         "HealthStatus": health.unwrap_or(&"none"),
     }))
-}
-
-fn cut(text: &str, width: usize) -> String {
-    if text.chars().count() <= width {
-        return text.to_owned();
-    }
-    text.chars().take(width - 1).chain(['…']).collect()
 }
 
 /// Docker's widths.
@@ -191,6 +184,6 @@ mod tests {
         assert_eq!((&shown["ID"], &shown["Names"]), (&json!("0123456789ab"), &json!("web.1.x")));
         assert_eq!(shown["Command"], "\"nginx -g daemon off;\"");
         assert_eq!(shown["RunningFor"], "About a minute ago");
-        assert_eq!(cut("nginx -g 'daemon off;'", COMMAND_CHARS_MAX), "nginx -g 'daemon of…");
+        assert_eq!(human::cut("nginx -g 'daemon off;'", COMMAND_CHARS_MAX), "nginx -g 'daemon of…");
     }
 }
