@@ -28,6 +28,7 @@ pub struct Registry {
 
 impl Registry {
     /// At `127.0.0.1:5000` of every host. `login` is a line of a file of passwords, with bcrypt.
+    /// It speaks TLS if the lab's `registry/tls.pem` has a certificate and its key.
     ///
     /// # Errors
     /// When it does not listen in time.
@@ -65,8 +66,11 @@ impl Registry {
         let mut config = format!(
             "version: 0.1\nlog: {{ level: error }}\n\
              storage: {{ filesystem: {{ rootdirectory: {path}/files }} }}\n\
-             http: {{ addr: 127.0.0.1:{port} }}\n"
+             http:\n  addr: 127.0.0.1:{port}\n"
         );
+        if folder.join("tls.pem").exists() {
+            config += &format!("  tls: {{ certificate: {path}/tls.pem, key: {path}/tls.pem }}\n");
+        }
         if let Some(login) = login {
             fs::write(folder.join("passwords"), format!("{login}\n"))?;
             config += &format!("auth: {{ htpasswd: {{ realm: test, path: {path}/passwords }} }}\n");

@@ -60,6 +60,8 @@ fn of_node(table: Table) -> Table {
         .on(GET, "/images/{}/get", Here, Admin, images::save)
         .on(GET, "/images/{}/json", Here, View, images::get)
         .on(GET, "/images/{}/history", Here, View, images::history)
+        .on(GET, "/images/search", Here, View, node::registry::search)
+        .on(POST, "/images/{}/push", Here, Admin, node::registry::push)
         .on(POST, "/images/{}/tag", Here, Admin, images::tag)
         .on(DELETE, "/images/{}", Here, Admin, images::remove)
         .on(GET, "/distribution/{}/json", Here, View, images::distribution)

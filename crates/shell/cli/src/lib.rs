@@ -128,7 +128,7 @@ fn instead_of(command: &str) -> Option<&'static str> {
         "pull" => "`shoal image pull NAME` does it",
         "load" | "save" | "tag" | "history" => "it is below `shoal image`",
         "rmi" => "`shoal image rm NAME` does it",
-        "build" | "push" => "another program does it; `shoal image load` takes the image",
+        "build" => "another program does it; `shoal image load` takes the image",
         _ => return None,
     })
 }

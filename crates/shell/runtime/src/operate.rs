@@ -331,7 +331,7 @@ pub(crate) async fn remove_image(
     Ok(lines)
 }
 
-fn receiver_stream<T: Send + 'static>(receiver: mpsc::Receiver<T>) -> BoxStream<T> {
+pub(crate) fn receiver_stream<T: Send + 'static>(receiver: mpsc::Receiver<T>) -> BoxStream<T> {
     Box::pin(futures::stream::unfold(receiver, |mut receiver| async move {
         let item = receiver.recv().await?;
         Some((item, receiver))

@@ -38,6 +38,7 @@ mod networks;
 mod node_commands;
 mod node_networks;
 mod paths;
+mod push;
 mod registry;
 mod rolling;
 mod run_command;

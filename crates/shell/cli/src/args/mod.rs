@@ -97,6 +97,12 @@ pub(crate) enum Command {
     Login(login::Login),
     /// Forget the login to a registry
     Logout(login::Logout),
+    /// Push an image to its registry
+    Push(image::registry::Push),
+    /// Search Docker Hub, or another registry, for images
+    ///
+    /// Filters are `stars=NUMBER` and `is-official=true|false`.
+    Search(image::registry::Search),
     /// Show what this node is and what it knows
     Info(system::InfoArgs),
     /// Show the versions of this program and of the daemon

@@ -5,6 +5,7 @@
 //! Invariant: an archive is sent in chunks as the daemon takes them, never read whole.
 
 pub(crate) mod import;
+pub(crate) mod registry;
 pub(super) mod save;
 
 use std::collections::BTreeMap;
@@ -31,7 +32,7 @@ use super::space::Prune;
 use super::{Failures, confirmed, now, print, print_inspected, print_line, unknown_filter};
 use crate::args::InspectFormat;
 use crate::args::{Filters, ListFormat};
-use crate::client::{Daemon, Lines, ListFilters, REGISTRY_LOGIN, query, request};
+use crate::client::{Daemon, Lines, ListFilters, query, request};
 use crate::credentials::{self, Credentials};
 use crate::error::CliError;
 use crate::output::{List, Row, human, row_of};
@@ -51,13 +52,14 @@ pub(crate) enum Command {
     /// `credsStore` of config.json in $DOCKER_CONFIG, or in .docker of the home directory. They are
     /// read by this command, used for this pull, and not kept.
     Pull(Pull),
+    /// Push an image to its registry
+    Push(registry::Push),
     /// Remove images from this node
     #[command(visible_alias = "remove")]
     Rm(Rm),
     /// Write images to a tar archive, which `image load` and `docker load` read
     ///
-    /// A name without a tag means all tags that its repository has here. Layers are packed anew, so
-    /// that an image that is loaded again has another ID.
+    /// A name without a tag means all tags that its repository has here.
     Save(Save),
     /// Give an image another name
     Tag(Tag),
@@ -157,6 +159,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Import(args) => import::run(daemon, &args).await,
         Command::Ls(args) => ls(daemon, &args).await,
         Command::Pull(args) => pull(daemon, &args).await,
+        Command::Push(args) => registry::push(daemon, &args).await,
         Command::Rm(args) => rm(daemon, &args).await,
         Command::Save(args) => save::run(daemon, &args).await,
         Command::Tag(args) => tag(daemon, &args).await,
@@ -241,6 +244,7 @@ async fn follow(answer: Response<engine::Body>, quiet: bool) -> Result<Vec<Strin
         match line {
             Progress { error, .. } if !error.is_empty() => return Err(CliError::failed(error)),
             Progress { stream, .. } if !stream.is_empty() => said.push(stream),
+            Progress { status, .. } if status.is_empty() => {}
             Progress { detail: Some(_), .. } => bars.show(&line),
             Progress { status, id, .. } if id.is_empty() => said.push(status),
             Progress { status, id, .. } => said.push(format!("{id}: {status}")),
@@ -324,11 +328,7 @@ pub(super) async fn fetch(
 ) -> Result<Vec<String>, CliError> {
     let query = query([("fromImage", Some(reference)), ("platform", platform)]);
     let path = format!("/images/create?{query}");
-    let mut request = request(Method::POST, &path, engine::Body::default())?;
-    if let Some(login) = login(reference).await? {
-        request.headers_mut().insert(REGISTRY_LOGIN, login);
-    }
-    follow(daemon.send(request).await?, quiet).await
+    follow(registry::ask(daemon, Method::POST, &path, reference).await?, quiet).await
 }
 
 /// Returns the user's login for the image's registry, in the form that docker's API takes.

@@ -41,6 +41,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use base::Timestamp;
 use serde_json::Value as Json;
 
+use self::image::registry::{push, search};
 use crate::Build;
 use crate::args::{Command, Filters, Global, InspectFormat};
 use crate::client::{self, Host, ListFilters};
@@ -75,6 +76,8 @@ pub(crate) async fn run(build: Build, options: Global, command: Command) -> Resu
         Command::Explain(args) => explain::run(&mut client::connect(&host).await?, &args).await,
         Command::Events(args) => events::run(&mut client::connect(&host).await?, &args).await,
         Command::Login(args) => login::run(&mut client::connect(&host).await?, args).await,
+        Command::Push(args) => push(&mut client::connect(&host).await?, &args).await,
+        Command::Search(args) => search(&mut client::connect(&host).await?, &args).await,
         Command::Logout(args) => login::forget(args.registry.as_deref()).await,
         Command::Version(args) => system::version(build, &host, args.format.as_deref()).await,
         Command::Swarm(command) => swarm::run(&mut client::connect(&host).await?, command).await,

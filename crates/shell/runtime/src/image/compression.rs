@@ -4,7 +4,7 @@
 //! Does not know: what is inside.
 //! Invariant: memory is bounded whatever the input claims.
 
-use std::io::{self, BufRead, BufReader, Read};
+use std::io::{self, BufReader, Read};
 
 use bzip2::bufread::MultiBzDecoder;
 use lzma_rust2::XzReader;
@@ -32,9 +32,13 @@ impl Compression {
 }
 
 /// The plain bytes of what may be compressed.
-pub(crate) fn decompress<'a>(reader: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    let mut buffered = BufReader::with_capacity(128 * 1024, reader);
-    Ok(match Compression::of(buffered.fill_buf()?) {
+pub(crate) fn decompress<'a>(mut reader: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+    // A connection may bring the first bytes one by one.
+    let mut start = Vec::new();
+    reader.by_ref().take(6).read_to_end(&mut start)?;
+    let compression = Compression::of(&start);
+    let buffered = BufReader::with_capacity(128 * 1024, io::Cursor::new(start).chain(reader));
+    Ok(match compression {
         None => Box::new(buffered),
         Some(Compression::Gzip) => Box::new(flate2::bufread::MultiGzDecoder::new(buffered)),
         Some(Compression::Zstd) => Box::new(zstd::Decoder::with_buffer(buffered)?),

@@ -21,8 +21,8 @@ use crate::fail::refused;
 #[derive(Clone, Copy)]
 pub(super) struct Registry<'a> {
     pub(super) line: &'a Line,
-    /// Of the image, within the registry.
-    pub(super) repository: &'a str,
+    /// Rights that are wanted, with spaces between them; none to log in only.
+    pub(super) scopes: &'a str,
 }
 
 /// Credentials that a request carries, if any.
@@ -106,7 +106,7 @@ async fn first_open(host: &str, ways: &[Way]) -> Result<(Line, AuthDemand), Logi
     let mut first = None;
     for way in ways {
         let line = Line::new(host, *way).map_err(LoginError::Final)?;
-        let registry = Registry { line: &line, repository: "" };
+        let registry = Registry { line: &line, scopes: "" };
         let error = match line.greet().await {
             Ok(answer) if ways.len() > 1 && is_wrong_way(*way, &answer) => {
                 LoginError::Final(failed(&registry, "does not speak HTTP without TLS"))
@@ -125,7 +125,7 @@ async fn first_open(host: &str, ways: &[Way]) -> Result<(Line, AuthDemand), Logi
 
 /// Asks again what the registry wants.
 pub(super) async fn greet(line: &Line) -> Result<AuthDemand, LoginError> {
-    let registry = Registry { line, repository: "" };
+    let registry = Registry { line, scopes: "" };
     let answer = line.greet().await.map_err(|error| broken(&registry, error))?;
     asked(&registry, &answer)
 }
@@ -160,11 +160,8 @@ pub(super) async fn check(
     credentials: &RegistryAuth,
 ) -> Result<(), LoginError> {
     let (line, asked) = open(host, ways).await?;
-    let registry = Registry { line: &line, repository: "" };
+    let registry = Registry { line: &line, scopes: "" };
     let login = log_in(&registry, asked, Some(credentials)).await?;
-    if !matches!(login.auth, ClientAuth::Basic(..)) {
-        return Ok(());
-    }
     let root = login.auth.sign(line.faithful.get(line.url("/v2/")));
     let answer = send(&registry, root).await?;
     match answer.status() {
@@ -236,23 +233,20 @@ fn token_request(
     credentials: Option<&RegistryAuth>,
 ) -> RequestBuilder {
     let client = &registry.line.faithful;
-    // Who only logs in asks for nothing.
-    let scope = match registry.repository {
-        "" => String::new(),
-        repository => format!("repository:{repository}:pull"),
-    };
     if let Some(RegistryAuth::IdentityToken(identity)) = credentials {
         let form = form(&[
             ("grant_type", "refresh_token"),
             ("service", &challenge.service),
             ("client_id", "shoal"),
-            ("scope", &scope),
+            ("scope", registry.scopes),
             ("refresh_token", identity),
         ]);
         let request = client.post(&challenge.realm);
         return request.header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form);
     }
-    let query = form(&[("service", &challenge.service), ("scope", &scope)]);
+    let mut fields = vec![("service", challenge.service.as_str())];
+    fields.extend(registry.scopes.split_whitespace().map(|scope| ("scope", scope)));
+    let query = form(&fields);
     let separator = if challenge.realm.contains('?') { '&' } else { '?' };
     let request = client.get(format!("{}{separator}{query}", challenge.realm));
     match credentials {
@@ -463,7 +457,7 @@ pub(super) mod tests {
         credentials: Option<RegistryAuth>,
     ) -> Result<Login, LoginError> {
         let (line, asked) = open(address, &[Way::Plain]).await?;
-        let registry = Registry { line: &line, repository: "team/app" };
+        let registry = Registry { line: &line, scopes: "repository:team/app:pull" };
         log_in(&registry, asked, credentials.as_ref()).await
     }
 

@@ -59,14 +59,25 @@ pub(crate) async fn check_login(
     auth: &RegistryAuth,
     insecure: &[String],
 ) -> Result<(), RuntimeError> {
+    let host = api_host(registry);
+    let checked = check(host, &ways(host, insecure).await, auth).await;
+    checked.map_err(|error| login_failed(host, error))
+}
+
+/// The host that answers for a registry's name or address.
+pub(super) fn api_host(registry: &str) -> &str {
     let host = registry.trim_start_matches("https://").trim_start_matches("http://");
-    let host = host.split('/').next().unwrap_or_default();
-    let host = if host.is_empty() { "index.docker.io" } else { host };
-    match check(host, &ways(host, insecure).await, auth).await {
-        Ok(()) => Ok(()),
-        Err(LoginError::Denied(words)) => {
-            Err(refused("log in to the registry", format!("{host}: unauthorized: {words}")))
+    match host.split('/').next().unwrap_or_default() {
+        "" | "docker.io" => "index.docker.io",
+        host => host,
+    }
+}
+
+pub(super) fn login_failed(host: &str, error: LoginError) -> RuntimeError {
+    match error {
+        LoginError::Denied(words) => {
+            refused("log in to the registry", format!("{host}: unauthorized: {words}"))
         }
-        Err(LoginError::Later { error, .. } | LoginError::Final(error)) => Err(error),
+        LoginError::Later { error, .. } | LoginError::Final(error) => error,
     }
 }

@@ -20,6 +20,7 @@ use super::reference::parse_name;
 use super::session::{CHUNKS_MAX, Download, Session, check_descriptor};
 use super::stack::{FetchedLayer, Stack};
 use super::store::ImageStore;
+use super::store::archives::RemoteBlob;
 use super::store::layers::{LayerPosition, SweepGuard, places};
 use super::{ImageConfig, StoredImage};
 use crate::fail::{blocking, refused};
@@ -90,12 +91,25 @@ async fn pull_from(
         async move { (at, session.layer(store, layer, place, progress, held).await) }
     });
     let mut fetched = futures::stream::iter(downloads).buffer_unordered(LAYERS_AT_ONCE);
-    let mut stack = Stack::new(Arc::clone(store));
+    let (mut stack, mut read) = (Stack::new(Arc::clone(store)), Vec::new());
     while let Some((at, layer)) = fetched.next().await {
-        stack.add(at, layer?).await?;
+        let (layer, was_read) = layer?;
+        read.extend(was_read.then_some(at));
+        stack.add(at, layer).await?;
     }
     drop(fetched);
     let (layers, size_bytes) = stack.finish();
+    for (at, Descriptor { media_type, digest, size, .. }) in manifest.layers.into_iter().enumerate()
+    {
+        // A manifest may claim anything of a blob that was not read.
+        if read.contains(&at) || store.blobs_of(&layers[at]).iter().any(|b| b.digest == digest) {
+            let (repository, diff_id) = (name.repository(), config.rootfs.diff_ids[at].clone());
+            store.note_blob(
+                &layers[at],
+                RemoteBlob { repository, media_type, digest, size, diff_id },
+            );
+        }
+    }
     let image = StoredImage {
         id: digest_of(&config_bytes),
         references: name.tagged().into_iter().collect(),
@@ -140,7 +154,7 @@ impl Session {
         Err(refused("pull the image", "its indexes are nested too deep"))
     }
 
-    /// Downloads and unpacks one layer, unless it is there.
+    /// Downloads and unpacks one layer, unless it is there; says whether it did.
     async fn layer(
         self: Arc<Self>,
         store: Arc<ImageStore>,
@@ -148,13 +162,13 @@ impl Session {
         place: LayerPosition,
         progress: Sender,
         held: SweepGuard,
-    ) -> Result<FetchedLayer, RuntimeError> {
+    ) -> Result<(FetchedLayer, bool), RuntimeError> {
         check_descriptor(&layer)?;
         let short: String = layer.digest["sha256:".len()..].chars().take(12).collect();
         let turn = store.layer_turn(&place).await;
         if let Some(kept) = store.find_layer(&place) {
             tell(&progress, &short, "Already exists", layer.size, layer.size);
-            return Ok(FetchedLayer::Kept(kept));
+            return Ok((FetchedLayer::Kept(kept), false));
         }
         let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
         let wanted = layer.digest.clone();
@@ -189,7 +203,7 @@ impl Session {
                 if result.is_ok() {
                     tell(&progress, &short, "Pull complete", total, total);
                 }
-                result
+                result.map(|layer| (layer, true))
             }
             (Err(Download::ReceiverGone), Err(error)) => Err(error),
             (Err(error), _) => Err(error.into()),

@@ -80,6 +80,8 @@ pub(super) struct Line {
     /// For what is checked by its digest. A login goes to the registry itself only: what leads to
     /// another server is asked without it.
     pub(super) free: Client,
+    /// As `faithful`, for uploads: the others' limit of time runs while a request is being sent.
+    pub(super) patient: Client,
 }
 
 impl Line {
@@ -101,21 +103,23 @@ impl Line {
         let tls = if way == Way::Checked { trust.checked() } else { trust.unchecked() };
         let mut tls = tls.map_err(|error| failed(error.to_string()))?;
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-        let client = |redirects: Policy| -> Result<Client, RuntimeError> {
+        let client = |redirects: Policy, limit: Duration| -> Result<Client, RuntimeError> {
             let mut builder = Client::builder()
                 .tls_backend_preconfigured(tls.clone())
                 .http1_only()
                 .redirect(redirects)
                 .connect_timeout(CONNECT_LIMIT)
-                .read_timeout(STALL_LIMIT)
+                .read_timeout(limit)
                 .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")));
             for proxy in proxies(|name| std::env::var(name).ok()).map_err(failed)? {
                 builder = builder.proxy(proxy);
             }
             builder.build().map_err(|error| failed(base::chain(&error).to_string()))
         };
-        let (faithful, free) = (client(Policy::none())?, client(Policy::limited(REDIRECTS_MAX))?);
-        Ok(Self { host: host.to_owned(), way, faithful, free })
+        let faithful = client(Policy::none(), STALL_LIMIT)?;
+        let free = client(Policy::limited(REDIRECTS_MAX), STALL_LIMIT)?;
+        let patient = client(Policy::none(), UPLOAD_LIMIT)?;
+        Ok(Self { host: host.to_owned(), way, faithful, free, patient })
     }
 
     pub(super) fn url(&self, path: &str) -> String {
@@ -182,6 +186,9 @@ const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 
 /// Without a byte.
 pub(super) const STALL_LIMIT: Duration = Duration::from_secs(60);
+
+/// For one blob, however steadily it goes.
+const UPLOAD_LIMIT: Duration = Duration::from_secs(24 * 3_600);
 
 /// For the address of a name.
 const NAME_LIMIT: Duration = Duration::from_secs(5);

@@ -3,21 +3,20 @@
 //! Owns: the documents around the layers, of docker and of OCI.
 //! Does not know: who reads it.
 //! Invariant: a layer's archive is the same each time. It is written twice, the first time only for
-//! its digest and length, so that nothing of it has to lie on the disk; what it was downloaded as
-//! is not kept, so that an image has another id when it is loaded again.
+//! its digest and length, so that nothing of it has to lie on the disk. An image keeps its id
+//! unless the store has to pack one of its layers anew.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
-use std::path::Path;
 
 use serde_json::{Value, json};
 use tar::Header;
 
 use super::StoredImage;
 use super::archive::{DOCKER_MANIFEST, OCI_INDEX, REF_NAME, blob_path};
-use super::digest::{Measure, digest_of};
+use super::digest::digest_of;
+use super::store::archives::LayerArchive;
 use super::store::{ImageStore, familiar};
-use super::tree::write_layer;
 
 /// An image, and the names that it has in the archive.
 pub(crate) type NamedImage = (StoredImage, Vec<String>);
@@ -36,12 +35,14 @@ pub(crate) fn save(
         for name in &image.layers {
             let blob = match layers.get(name) {
                 Some(known) => known.clone(),
-                None => archive.layer(&store.files_dir(name))?,
+                None => archive.layer(store, name)?,
             };
             layers.insert(name, blob.clone());
             own.push(blob);
         }
-        let config = archive.document(CONFIG, with_layers(&image.config_json, &own)?.as_bytes())?;
+        let digests = own.iter().map(|blob| blob.digest.as_str()).collect();
+        let config =
+            archive.document(CONFIG, with_layers(&image.config_json, digests)?.as_bytes())?;
         docker.push(json!({
             "Config": blob_path(&config.digest),
             "RepoTags": names.iter().map(|name| familiar(name)).collect::<Vec<_>>(),
@@ -67,9 +68,8 @@ pub(crate) fn save(
 }
 
 /// The image's configuration with its layers as they are written here.
-fn with_layers(config: &str, layers: &[Blob]) -> io::Result<String> {
+pub(super) fn with_layers(config: &str, digests: Value) -> io::Result<String> {
     let mut document: Value = serde_json::from_str(config)?;
-    let digests: Value = layers.iter().map(|blob| blob.digest.as_str()).collect();
     if document["rootfs"]["diff_ids"] == digests {
         return Ok(config.to_owned());
     }
@@ -107,14 +107,12 @@ struct Archive<'a> {
 }
 
 impl Archive<'_> {
-    fn layer(&mut self, files: &Path) -> io::Result<Blob> {
-        let mut measure = Measure::default();
-        write_layer(files, &mut measure)?;
-        let (digest, size) = measure.finish();
+    fn layer(&mut self, store: &ImageStore, name: &str) -> io::Result<Blob> {
+        let LayerArchive { digest, bytes: size, .. } = store.archive_of(name)?;
         let blob = Blob { kind: LAYER, digest, size };
         if self.written.insert(blob.digest.clone()) {
             self.begin(&blob_path(&blob.digest), size)?;
-            write_layer(files, self.out)?;
+            store.write_archive(name, self.out)?;
             self.end(size)?;
         }
         Ok(blob)
@@ -151,9 +149,9 @@ impl Archive<'_> {
     }
 }
 
-const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
-const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
-const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+pub(super) const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
+pub(super) const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
+pub(super) const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const BLOCK: usize = 512;
 
@@ -163,13 +161,12 @@ mod tests {
 
     #[test]
     fn a_configuration_keeps_all_but_its_layers() {
-        let blob = |digest: &str| Blob { kind: LAYER, digest: digest.into(), size: 1 };
         let config = r#"{ "os":"linux", "rootfs": {"type":"layers","diff_ids":["a"]} }"#;
-        assert_eq!(with_layers(config, &[blob("a")]).unwrap(), config);
+        assert_eq!(with_layers(config, json!(["a"])).unwrap(), config);
         let changed: Value =
-            serde_json::from_str(&with_layers(config, &[blob("b")]).unwrap()).unwrap();
+            serde_json::from_str(&with_layers(config, json!(["b"])).unwrap()).unwrap();
         assert_eq!(changed["os"], "linux");
         assert_eq!(changed["rootfs"]["diff_ids"], json!(["b"]));
-        assert!(with_layers("[]", &[blob("b")]).is_err());
+        assert!(with_layers("[]", json!(["b"])).is_err());
     }
 }

@@ -5,6 +5,8 @@
 //! Does not know: what is done with the answers.
 //! Invariant: each request is refused for good after a few logins, and ends.
 
+pub(super) mod upload;
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,6 +32,10 @@ pub(super) struct Session {
     /// `index.docker.io`, `host:port`.
     host: String,
     repository: String,
+    /// Rights that a token is asked for, with spaces between them.
+    scopes: String,
+    /// Purpose of all requests, for messages.
+    step: &'static str,
     /// A tag or a digest.
     pub(super) reference: String,
     credentials: Option<RegistryAuth>,
@@ -75,6 +81,8 @@ impl Session {
         Self {
             host: host.to_owned(),
             repository: name.path.clone(),
+            scopes: format!("repository:{}:pull", name.path),
+            step: "pull the image",
             reference,
             credentials,
             reach: Reach::Named(insecure.to_vec()),
@@ -144,7 +152,7 @@ impl Session {
     }
 
     async fn log_in(&self, line: Arc<Line>, asked: AuthDemand) -> Result<Arc<Pass>, RuntimeError> {
-        let registry = Registry { line: &line, repository: &self.repository };
+        let registry = Registry { line: &line, scopes: &self.scopes };
         let login =
             self.insist(|| log_in(&registry, asked.clone(), self.credentials.as_ref())).await?;
         let ends = login.lasts.map(|lasts| Instant::now() + lasts.mul_f64(0.8));
@@ -191,12 +199,19 @@ impl Session {
         path: &str,
         fill: impl Fn(RequestBuilder) -> RequestBuilder,
     ) -> Result<Response, AskError> {
+        self.send(|pass| pass.auth.sign(fill(pass.line.free.get(self.url(pass, path))))).await
+    }
+
+    fn url(&self, pass: &Pass, path: &str) -> String {
+        pass.line.url(&format!("/v2/{}/{path}", self.repository))
+    }
+
+    /// Sends a request, and again with a new login when the registry asks for one.
+    async fn send(&self, request: impl Fn(&Pass) -> RequestBuilder) -> Result<Response, AskError> {
         let mut pass = self.pass().await.map_err(AskError::Login)?;
         let mut refusals = 0;
         loop {
-            let url = pass.line.url(&format!("/v2/{}/{path}", self.repository));
-            let request = pass.auth.sign(fill(pass.line.free.get(url)));
-            let answer = request.send().await.map_err(AskError::broken)?;
+            let answer = request(&pass).send().await.map_err(AskError::broken)?;
             if answer.status() != StatusCode::UNAUTHORIZED {
                 pass.has_served.store(true, Ordering::Relaxed);
                 return AskError::check(answer).await;
@@ -205,7 +220,10 @@ impl Session {
             let was_good = pass.has_served.load(Ordering::Relaxed);
             // A second one that never served would not be the last.
             let give_up = refusals >= RENEWALS_MAX || refusals > 0 && !was_good;
-            if give_up || asked == AuthDemand::Nothing {
+            // Another server, to which the registry has sent the request, names no token server.
+            let own = reqwest::Url::parse(&pass.line.url("/"));
+            let is_foreign = own.is_ok_and(|own| own.origin() != answer.url().origin());
+            if give_up || is_foreign && self.step == upload::PUSH || asked == AuthDemand::Nothing {
                 return AskError::check(answer).await;
             }
             refusals += 1;
@@ -349,7 +367,7 @@ impl Session {
     }
 
     fn explain(&self, error: AskError) -> RuntimeError {
-        if error.is_missing() {
+        if error.is_missing() && self.step != upload::PUSH {
             return RuntimeError::ImageMissing {
                 reference: self.text.clone(),
                 detail: format!(": the registry {} does not have it", self.host),
@@ -360,16 +378,20 @@ impl Session {
         }
         match error {
             AskError::Login(error) => error,
-            error => refused("pull the image", format!("{}: {}", self.text, base::chain(&error))),
+            error => refused(self.step, format!("{}: {}", self.text, base::chain(&error))),
         }
     }
 
     /// A registry's fault, with the image that it kept back.
     fn named(&self, error: &RuntimeError) -> RuntimeError {
-        refused("pull the image", format!("{}: {}", self.text, base::chain(error)))
+        refused(self.step, format!("{}: {}", self.text, base::chain(error)))
     }
 
     fn denied(&self, words: &str) -> RuntimeError {
+        if self.step == upload::PUSH {
+            let hint = "push access denied, log in as a user who may write there";
+            return refused(self.step, format!("{}: {hint} ({words})", self.text));
+        }
         RuntimeError::ImageMissing {
             reference: self.text.clone(),
             detail: format!(": access denied or it does not exist, log in first ({words})"),

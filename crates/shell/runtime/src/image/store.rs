@@ -5,6 +5,7 @@
 //! Invariant: see the parent module. Nothing is deleted in place: it is renamed into `trash/`
 //! first, so that a crash leaves no half directory under a layer's name.
 
+pub(crate) mod archives;
 pub(crate) mod layers;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -6,10 +6,11 @@
 //! Invariant: the archive is untrusted until its digest is known, so nothing is ever created,
 //! opened or linked outside `dest`, and `dest` is thrown away unless the digests agree.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Component, Path, PathBuf};
@@ -26,6 +27,7 @@ use super::files::{
     Attributes, find_at, is_allowed, is_dir, kind, link_target, make_plain_dir, remove,
     set_modified,
 };
+use super::outline::{OUTLINE, Outline, Outlined};
 use super::room::Room;
 use super::tape::{Entry, Kind, Source, Tape};
 
@@ -64,7 +66,17 @@ impl Needs {
 
 /// Unpacks all of `archive`, compressed or not, into the empty directory `dest`.
 pub(crate) fn unpack_layer(archive: impl Read, dest: &Path) -> io::Result<UnpackedLayer> {
-    let mut plain = HashingReader::new(decompress(archive)?);
+    unpack(archive, dest, &mut io::sink())
+}
+
+/// As [`unpack_layer`], and leaves the archive's outline beside `dest`.
+pub(crate) fn unpack_outlined(archive: impl Read, dest: &Path) -> io::Result<UnpackedLayer> {
+    unpack(archive, dest, &mut File::create(dest.with_file_name(OUTLINE))?)
+}
+
+fn unpack(archive: impl Read, dest: &Path, outline: &mut dyn Write) -> io::Result<UnpackedLayer> {
+    let outline = RefCell::new(Outline::new(outline)?);
+    let mut plain = HashingReader::new(Outlined(decompress(archive)?, &outline));
     let mut unpacker = Unpacker {
         layer: Layer(Root::open(dest)?),
         parent: None,
@@ -77,6 +89,12 @@ pub(crate) fn unpack_layer(archive: impl Read, dest: &Path) -> io::Result<Unpack
     let mut tape = Tape::new(&mut plain);
     while let Some(entry) = tape.next()? {
         let path = PathBuf::from(OsString::from_vec(entry.path.clone()));
+        if entry.stored > 0
+            && tape.content_position(&entry).is_some()
+            && let Ok(path) = clean_path(&path)
+        {
+            outline.borrow_mut().file(&path, entry.stored)?;
+        }
         unpacker.add(&entry, &path, &mut tape).map_err(|error| {
             io::Error::new(error.kind(), EntryError { path: path.display().to_string(), error })
         })?;
@@ -84,7 +102,9 @@ pub(crate) fn unpack_layer(archive: impl Read, dest: &Path) -> io::Result<Unpack
     unpacker.finish()?;
     // Padding behind the end mark belongs to the digest too.
     io::copy(&mut plain, &mut io::sink())?;
-    Ok(UnpackedLayer { diff_id: plain.finish(), bytes: unpacker.bytes, needs: unpacker.needs })
+    let diff_id = plain.finish();
+    outline.into_inner().finish(&diff_id)?;
+    Ok(UnpackedLayer { diff_id, bytes: unpacker.bytes, needs: unpacker.needs })
 }
 
 /// Which entry it was.

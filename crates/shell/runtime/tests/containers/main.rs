@@ -18,6 +18,7 @@ mod security;
 mod standalone;
 mod standalone_files;
 mod support;
+mod transfer;
 
 use std::process::ExitCode;
 
@@ -39,6 +40,7 @@ fn main() -> ExitCode {
         security::TESTS,
         images::TESTS,
         registry::TESTS,
+        transfer::TESTS,
         standalone::TESTS,
         standalone_files::TESTS,
     ]

@@ -19,9 +19,12 @@ use crate::support::{
     Host, append, base_layer, block_on, collect_images, config_json, digest, eventually, shell,
     timeout, with,
 };
+use crate::transfer::{check_app, load_app, remove_outlines};
 
 pub(crate) const TESTS: &[crate::Test] = &[
     ("images_are_pulled_and_run", || with_registry(images_are_pulled_and_run)),
+    ("pushed_images_run_elsewhere", || with_registry(pushed_images_run_elsewhere)),
+    ("pulled_layers_are_not_sent_again", || with_registry(pulled_layers_are_not_sent_again)),
     ("a_mirror_is_asked_first", || with_registry(a_mirror_is_asked_first)),
     ("an_index_chooses_for_this_machine", || with_registry(an_index_chooses_for_this_machine)),
     ("a_broken_line_is_resumed", || with_registry(a_broken_line_is_resumed)),
@@ -206,6 +209,42 @@ async fn images_are_pulled_and_run(registry: Registry) {
     let pinned = registry.name(&format!("a/b@{manifest}"));
     assert_eq!(pull(&host, &pinned).await.unwrap().id, image.id);
     assert_eq!(host.runtime.find_image(&pinned).await.unwrap().unwrap().id, image.id);
+}
+
+/// The last word on each layer, sorted.
+async fn push(host: &Host, reference: &str) -> Vec<String> {
+    let mut last = std::collections::BTreeMap::new();
+    for item in timeout(host.runtime.push_image(reference, None).unwrap().collect::<Vec<_>>()).await
+    {
+        if let runtime::PushItem::Progress(step) = item.unwrap() {
+            last.insert(step.id, step.status);
+        }
+    }
+    let mut words: Vec<String> = last.into_values().collect();
+    words.sort();
+    words
+}
+
+async fn pushed_images_run_elsewhere(registry: Registry) {
+    let (from, to, name) = (Host::new().await, Host::new().await, registry.name("app:1"));
+    let id = load_app(&from, &name).await;
+    remove_outlines(&from);
+    assert_eq!(push(&from, &name).await, ["Pushed"; 3]);
+    assert_eq!(push(&from, &name).await, ["Layer already exists"; 3]);
+    let pulled = pull(&to, &name).await.unwrap();
+    assert_eq!(pulled.digests, from.runtime.find_image(&id).await.unwrap().unwrap().digests);
+    check_app(&to, &name).await;
+}
+
+async fn pulled_layers_are_not_sent_again(registry: Registry) {
+    let (host, name) = (Host::new().await, registry.name("app:1"));
+    let (base, own) = (noise_layer(100_000), small_layer("own"));
+    registry.push("base:1", std::slice::from_ref(&base)).await;
+    pull(&host, &registry.name("base:1")).await.unwrap();
+    let archive = crate::support::image_archive(&[&base, &own], &[&name], config_json());
+    let id = host.load(archive).await.unwrap().remove(0).id;
+    assert_eq!(push(&host, &name).await, ["Mounted from base", "Pushed"]);
+    assert_eq!(pull(&Host::new().await, &name).await.unwrap().id, id);
 }
 
 async fn a_mirror_is_asked_first(registry: Registry) {

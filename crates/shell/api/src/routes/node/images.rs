@@ -30,7 +30,7 @@ pub(super) fn emit_of(keeper: &Keeper, action: &str, image: &ImageRecord, name: 
     keeper.events().emit("image", action, &image.id, &attributes);
 }
 
-fn emit(keeper: &Keeper, action: &str, id: &str, name: &str) {
+pub(super) fn emit(keeper: &Keeper, action: &str, id: &str, name: &str) {
     keeper.events().emit("image", action, id, &[("name", familiar(name))]);
 }
 
@@ -223,7 +223,7 @@ pub(crate) async fn history(node: Arc<Node>, request: ApiRequest) -> Answer {
 }
 
 /// Refuses a platform that is not this node's: images are kept for the node's own only.
-fn check_platform(node: &Node, request: &ApiRequest) -> Result<(), Fault> {
+pub(super) fn check_platform(node: &Node, request: &ApiRequest) -> Result<(), Fault> {
     let own = types::Platform::normal_architecture(&node.machine.architecture);
     let names = ["platform", "platforms"];
     let mut wanted = names.into_iter().flat_map(|name| request.query.all(name));
@@ -250,7 +250,7 @@ pub(super) fn is_platform(text: &str, architecture: &str) -> bool {
 }
 
 /// The login that a client sends along; one that cannot be read is none, as docker's.
-fn login(request: &ApiRequest) -> Option<RegistryAuth> {
+pub(super) fn login(request: &ApiRequest) -> Option<RegistryAuth> {
     RegistryAuth::read(request.headers().get("x-registry-auth")?.as_bytes())
 }
 

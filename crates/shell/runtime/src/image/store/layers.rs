@@ -21,7 +21,7 @@ use crate::image::digest::{Measure, digest_of};
 use crate::image::room::free_bytes;
 use crate::image::settle::settle;
 use crate::image::tree::write_layer;
-use crate::image::unpack::{Needs, unpack_layer};
+use crate::image::unpack::{Needs, unpack_outlined};
 
 /// One layer of one image.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -159,8 +159,8 @@ impl ImageStore {
         };
         let files = loose.ingest.join(FILES_DIR);
         make_dir_mode(&files, 0o755).map_err(io_failed("unpack a layer", &files))?;
-        let unpacked =
-            unpack_layer(archive, &files).map_err(io_failed("unpack a layer", &self.data_dir))?;
+        let unpacked = unpack_outlined(archive, &files)
+            .map_err(io_failed("unpack a layer", &self.data_dir))?;
         (loose.needs, loose.bytes) = (unpacked.needs, unpacked.bytes);
         Ok((loose, unpacked.diff_id))
     }

@@ -1,0 +1,86 @@
+//! Pushes to registries, and searches in them.
+//!
+//! Owns: docker's lines and filters for both. Does not know: how a registry is asked.
+//! Invariant: a push that fails after its first line says why in its last one.
+
+use std::sync::Arc;
+
+use engine::object::{Progress, familiar};
+use engine::{Answer, ApiRequest};
+use futures::StreamExt;
+use keeper::Keeper;
+use membership::Node;
+use ports::runtime::RuntimeError;
+use runtime::{PushItem, SearchResult};
+use serde_json::json;
+use types::{ErrorCode, Fault};
+
+use super::fault;
+use super::images::{check_platform, emit, login, read_name};
+
+/// Without a tag all tags of the repository.
+pub(crate) async fn push(keeper: Keeper, request: ApiRequest) -> Answer {
+    let node = keeper.node();
+    check_platform(node, &request)?;
+    let mut reference = request.parameter.clone();
+    let repository = read_name(&reference)?.repository();
+    if !request.query.get("tag").is_empty() {
+        reference = format!("{}:{}", familiar(&repository), request.query.get("tag"));
+    }
+    let items = node.runtime.push_image(&reference, login(&request));
+    let items = items.map_err(|error| match error {
+        RuntimeError::ImageMissing { .. } => {
+            let message = format!("An image does not exist locally with the tag: {reference}");
+            Fault::new(ErrorCode::NotFound, message)
+        }
+        error => fault(&error),
+    })?;
+    let first = json!(Progress::status(format!("The push refers to repository [{repository}]")));
+    let lines = items.flat_map(move |item| {
+        futures::stream::iter(match item {
+            Ok(PushItem::Progress(step)) => {
+                vec![json!(Progress::of(step.id, step.status, step.current, step.total))]
+            }
+            Ok(PushItem::Pushed { tag, digest, size }) => {
+                emit(&keeper, "push", &format!("{}:{tag}", familiar(&repository)), &repository);
+                let result = json!({ "Tag": tag, "Digest": digest, "Size": size });
+                vec![
+                    json!(Progress::status(format!("{tag}: digest: {digest} size: {size}"))),
+                    json!({ "progressDetail": {}, "aux": result }),
+                ]
+            }
+            Err(error) => vec![json!(Progress::failed(fault(&error).to_string()))],
+        })
+    });
+    Ok(engine::lines(futures::stream::iter([first]).chain(lines)))
+}
+
+pub(crate) async fn search(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let filters = request.query.filters(&["is-automated", "is-official", "stars"])?;
+    let (official, automated) = (filters.flag("is-official")?, filters.flag("is-automated")?);
+    let mut stars = 0;
+    for text in filters.values("stars") {
+        let wrong = |_| Fault::invalid("filters", format!("stars={text}: write a number"));
+        stars = text.parse::<u64>().map_err(wrong)?.max(stars);
+    }
+    let limit = match request.query.number("limit")? {
+        None | Some(0) => 25,
+        Some(limit @ ..=100) => limit,
+        Some(limit) => return Err(Fault::invalid("limit", format!("{limit} is not 1 to 100"))),
+    };
+    let found = node.runtime.search_images(request.query.get("term"), limit, login(&request)).await;
+    let mut found = found.map_err(|error| fault(&error))?;
+    // Docker's API counts no image as automated any more.
+    found.retain(|one| {
+        one.star_count >= stars
+            && official.is_none_or(|wanted| wanted == one.is_official)
+            && automated != Some(true)
+    });
+    let shown = |one: SearchResult| {
+        json!({
+            "name": one.name, "description": one.description.unwrap_or_default(),
+            "star_count": one.star_count, "is_official": one.is_official, "is_automated": false,
+        })
+    };
+    Ok(engine::json(&found.into_iter().map(shown).collect::<Vec<_>>()))
+}

@@ -1,0 +1,113 @@
+//! `shoal push` and `shoal search`.
+//!
+//! Owns: their options and output. Does not know: registries; the daemon asks them.
+//! Invariant: a request carries the login of the registry that it names, and no other.
+
+use std::io;
+
+use engine::escaped;
+use http::{Method, Response};
+use serde_json::{Value, json};
+
+use super::{follow, login, tagged};
+use crate::args::{Filters, ListFormat};
+use crate::client::{Daemon, Lines, ListFilters, REGISTRY_LOGIN, request};
+use crate::commands::print_line;
+use crate::error::CliError;
+use crate::output::{List, Row, human, row_of};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Push {
+    /// Push all tags that the repository has here
+    #[arg(short, long)]
+    pub(crate) all_tags: bool,
+    /// Only print the name
+    #[arg(short, long)]
+    pub(crate) quiet: bool,
+    #[arg(value_name = "NAME[:TAG]")]
+    pub(crate) reference: String,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Search {
+    #[command(flatten)]
+    pub(crate) filters: Filters,
+    #[command(flatten)]
+    pub(crate) format: ListFormat,
+    /// Most results to ask for, up to 100
+    #[arg(long, value_name = "NUMBER", default_value_t = 25)]
+    pub(crate) limit: u32,
+    /// Print descriptions in full
+    #[arg(long)]
+    pub(crate) no_trunc: bool,
+    #[arg(value_name = "[REGISTRY/]TERM")]
+    pub(crate) term: String,
+}
+
+pub(crate) async fn push(daemon: &mut Daemon, args: &Push) -> Result<(), CliError> {
+    let mut reference = tagged(&args.reference);
+    match (args.all_tags, reference == args.reference) {
+        (true, true) => return Err(CliError::usage("--all-tags", "write the name without a tag")),
+        (true, false) => reference.clone_from(&args.reference),
+        (false, false) if !args.quiet => print_line("Using default tag: latest")?,
+        (false, _) => {}
+    }
+    let path = format!("/images/{}/push", escaped(&reference));
+    let lines = follow(ask(daemon, Method::POST, &path, &reference).await?, args.quiet).await?;
+    if args.quiet {
+        return print_line(reference);
+    }
+    lines.into_iter().filter(|line| line.contains(": digest: ")).try_for_each(print_line)
+}
+
+pub(crate) async fn search(daemon: &mut Daemon, args: &Search) -> Result<(), CliError> {
+    let mut wanted = ListFilters::default();
+    for (key, value) in &args.filters.filters {
+        wanted.add(key, value.clone());
+    }
+    let (term, limit) = (escaped(&args.term), args.limit);
+    let path = wanted.of(&format!("/images/search?term={term}&limit={limit}"));
+    // A term need not be a name; its registry is that of any name with the same beginning.
+    let is_host = |first: &&str| *first == "localhost" || first.contains(['.', ':']);
+    let host = args.term.split_once('/').map(|(first, _)| first).filter(is_host);
+    let name = format!("{}/any", host.unwrap_or("docker.io"));
+    let mut answer = Lines::of(ask(daemon, Method::GET, &path, &name).await?);
+    let row = |one: &Value| {
+        let words = one["description"].as_str().unwrap_or_default().replace(char::is_control, " ");
+        row_of(json!({
+            "Name": one["name"], "StarCount": one["star_count"].to_string(),
+            "Description": if args.no_trunc { words } else { human::cut(&words, WORDS_CHARS_MAX) },
+            "IsOfficial": if one["is_official"] == true { "[OK]" } else { "" },
+        }))
+    };
+    let rows: Vec<Row> = answer.next::<Vec<Value>>().await?.iter().flatten().map(row).collect();
+    RESULTS.print(&args.format, &rows, &mut io::stdout().lock())
+}
+
+/// Sends a request with the user's login for the registry of `image`.
+pub(super) async fn ask(
+    daemon: &mut Daemon,
+    method: Method,
+    path: &str,
+    image: &str,
+) -> Result<Response<engine::Body>, CliError> {
+    let mut request = request(method, path, engine::Body::default())?;
+    if let Some(login) = login(image).await? {
+        request.headers_mut().insert(REGISTRY_LOGIN, login);
+    }
+    daemon.send(request).await
+}
+
+const RESULTS: List = List {
+    table: "{{.Name}}\t{{.Description}}\t{{.StarCount}}\t{{.IsOfficial}}",
+    heads: &[
+        ("Name", "NAME"),
+        ("Description", "DESCRIPTION"),
+        ("StarCount", "STARS"),
+        ("IsOfficial", "OFFICIAL"),
+    ],
+    id: "Name",
+};
+
+/// Docker's width of a description.
+const WORDS_CHARS_MAX: usize = 45;

@@ -1,0 +1,108 @@
+//! An archive without the contents of its files, from which it can be put together again.
+//!
+//! Owns: the outline's form: zstd around records of literal bytes and of names of files.
+//! Does not know: tar; whether the files still lie where the archive named them.
+//! Invariant: an outline is a hint. Its result counts only after a comparison of digests.
+
+use std::cell::RefCell;
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use nix::fcntl::OFlag;
+use nix::sys::stat::{SFlag, fstat};
+use shim::rootfs::Root;
+
+use super::files::{fd_path, kind};
+
+/// Writes the outline of an archive while that is read.
+pub(super) struct Outline<'a> {
+    out: BufWriter<zstd::Encoder<'static, &'a mut dyn Write>>,
+    /// Bytes that are still to come of a file which the outline only names.
+    skipped: u64,
+    literal: u64,
+}
+
+impl<'a> Outline<'a> {
+    pub(super) fn new(out: &'a mut dyn Write) -> io::Result<Self> {
+        Ok(Self { out: BufWriter::new(zstd::Encoder::new(out, 1)?), skipped: 0, literal: 0 })
+    }
+
+    /// Notes that the next bytes of the archive are the content of this file.
+    pub(super) fn file(&mut self, path: &Path, length: u64) -> io::Result<()> {
+        self.skipped = length;
+        self.record(FILE, path.as_os_str().as_bytes())
+    }
+
+    pub(super) fn finish(mut self, digest: &str) -> io::Result<()> {
+        self.record(END, digest.as_bytes())?;
+        self.out.into_inner().map_err(io::IntoInnerError::into_error)?.finish().map(drop)
+    }
+
+    fn saw(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let skipped = self.skipped.min(bytes.len() as u64);
+        self.skipped -= skipped;
+        let rest = &bytes[skipped as usize..];
+        self.literal += rest.len() as u64;
+        if rest.is_empty() || self.literal > LITERAL_BYTES_MAX {
+            return Ok(());
+        }
+        self.record(LITERAL, rest)
+    }
+
+    fn record(&mut self, kind: u8, bytes: &[u8]) -> io::Result<()> {
+        self.out.write_all(&[kind])?;
+        self.out.write_all(&u32::try_from(bytes.len()).map_err(io::Error::other)?.to_le_bytes())?;
+        self.out.write_all(bytes)
+    }
+}
+
+/// Shows an outline everything that is read.
+pub(super) struct Outlined<'a, 'b, R>(pub(super) R, pub(super) &'a RefCell<Outline<'b>>);
+
+impl<R: Read> Read for Outlined<'_, '_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.0.read(buffer)?;
+        self.1.borrow_mut().saw(&buffer[..count])?;
+        Ok(count)
+    }
+}
+
+/// Writes the archive again, and returns the digest that it had.
+pub(super) fn replay(outline: &Path, files: &Path, out: &mut dyn Write) -> io::Result<String> {
+    let mut records = BufReader::new(zstd::Decoder::new(File::open(outline)?)?);
+    let (root, mut bytes) = (Root::open(files)?, Vec::new());
+    loop {
+        let mut head = [0; 5];
+        records.read_exact(&mut head)?;
+        let [record, length @ ..] = head;
+        bytes.clear();
+        records.by_ref().take(u32::from_le_bytes(length).into()).read_to_end(&mut bytes)?;
+        match record {
+            LITERAL => out.write_all(&bytes)?,
+            FILE => {
+                let path = Path::new(OsStr::from_bytes(&bytes));
+                let fd = root.open_plain(path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?;
+                // A later entry may have put a device or a pipe in its place.
+                if kind(&fstat(&fd)?) != SFlag::S_IFREG {
+                    return Err(io::ErrorKind::InvalidData.into());
+                }
+                io::copy(&mut File::open(fd_path(&fd))?, out)?;
+            }
+            END => return String::from_utf8(bytes).map_err(io::Error::other),
+            _ => return Err(io::ErrorKind::InvalidData.into()),
+        }
+    }
+}
+
+/// The outline's name, beside the directory of a layer's files.
+pub(super) const OUTLINE: &str = "outline";
+
+const LITERAL: u8 = 0;
+const FILE: u8 = 1;
+const END: u8 = 2;
+
+/// Headers of 300,000 files. Sparse files count too, and would else be on the disk twice.
+const LITERAL_BYTES_MAX: u64 = 256 * 1024 * 1024;

@@ -1,0 +1,258 @@
+//! Images to registries.
+//!
+//! Owns: which layers are sent, and the manifest. Does not know: how a registry is asked.
+//! Invariant: the tag is written last, when the repository has everything that it names.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
+
+use futures::{StreamExt, TryStreamExt};
+use ports::runtime::{BoxStream, ImageProgress, RegistryAuth, RuntimeError};
+use serde_json::json;
+use tokio::sync::mpsc;
+use types::ImageName;
+
+use super::digest::{Measure, digest_of};
+use super::reference::parse_name;
+use super::room::Room;
+use super::save::{CONFIG, LAYER, MANIFEST, with_layers};
+use super::session::Session;
+use super::session::upload::{Content, PUSH};
+use super::store::archives::RemoteBlob;
+use super::store::{ImageStore, familiar};
+use super::{ImageConfig, StoredImage};
+use crate::ContainerRuntime;
+use crate::fail::{blocking, failed, invalid, io_failed};
+use crate::operate::receiver_stream;
+use crate::sweep::keep_layers;
+
+/// News of a push.
+#[derive(Clone, Debug)]
+pub enum PushItem {
+    Progress(ImageProgress),
+    /// The registry has the tag; digest and size are its manifest's.
+    Pushed {
+        tag: String,
+        digest: String,
+        size: u64,
+    },
+}
+
+type Sender = mpsc::Sender<Result<PushItem, RuntimeError>>;
+
+impl ContainerRuntime {
+    /// Pushes the image of this name, or without a tag all that its repository has here. The push
+    /// ends when the stream is dropped.
+    ///
+    /// # Errors
+    /// When no image has the name.
+    pub fn push_image(
+        &self,
+        reference: &str,
+        auth: Option<RegistryAuth>,
+    ) -> Result<BoxStream<Result<PushItem, RuntimeError>>, RuntimeError> {
+        let names = self.tags_meant(reference)?;
+        let (this, (sender, receiver)) = (self.clone(), mpsc::channel(ITEMS_MAX));
+        tokio::spawn(async move {
+            for name in names {
+                let pushed = tokio::select! {
+                    biased;
+                    () = sender.closed() => return,
+                    pushed = this.push_tag(&name, auth.clone(), &sender) => pushed,
+                };
+                let has_failed = pushed.is_err();
+                if sender.send(pushed).await.is_err() || has_failed {
+                    return;
+                }
+            }
+        });
+        Ok(receiver_stream(receiver))
+    }
+
+    fn tags_meant(&self, reference: &str) -> Result<BTreeSet<String>, RuntimeError> {
+        let name = parse_name(reference)?;
+        let digest = || invalid("tag", format!("`{reference}` has a digest: push a tag"));
+        let tagged = name.tagged().ok_or_else(digest)?;
+        let has_tag = reference.rsplit('/').next().is_some_and(|last| last.contains(':'));
+        let any = format!("{}:", name.repository());
+        let is_meant = |own: &String| if has_tag { *own == tagged } else { own.starts_with(&any) };
+        let all = self.inner.store.list().into_iter().flat_map(|image| image.references);
+        let names: BTreeSet<String> = all.filter(is_meant).collect();
+        if names.is_empty() {
+            let reference = reference.to_owned();
+            return Err(RuntimeError::ImageMissing { reference, detail: String::new() });
+        }
+        Ok(names)
+    }
+
+    async fn push_tag(
+        &self,
+        text: &str,
+        auth: Option<RegistryAuth>,
+        progress: &Sender,
+    ) -> Result<PushItem, RuntimeError> {
+        let _kept = keep_layers(&self.inner).await;
+        let (name, image, store) = (parse_name(text)?, self.inner.image(text)?, &self.inner.store);
+        let known: Vec<_> = image.layers.iter().flat_map(|layer| store.blobs_of(layer)).collect();
+        let sources: BTreeSet<&str> = known.iter().filter_map(|one| source(&name, one)).collect();
+        let session = Session::new(&name, familiar(text), auth, self.inner.ways().insecure);
+        let session = session.for_pushing(sources.into_iter().take(SOURCES_MAX));
+        let manifest = Push { store, name: &name, session, progress }.image(&image).await?;
+        let digest = digest_of(manifest.as_bytes());
+        match self.add_image_digest(&image.id, &format!("{}@{digest}", name.repository())).await {
+            // Removed here meanwhile.
+            Ok(()) | Err(RuntimeError::ImageMissing { .. }) => {}
+            Err(error) => return Err(error),
+        }
+        let tag = name.tag.unwrap_or_default();
+        Ok(PushItem::Pushed { tag, digest, size: manifest.len() as u64 })
+    }
+}
+
+/// The path of a blob's repository, if that is another one of the same registry.
+fn source<'a>(name: &ImageName, blob: &'a RemoteBlob) -> Option<&'a str> {
+    let (registry, path) = blob.repository.split_once('/')?;
+    (registry == name.registry && path != name.path).then_some(path)
+}
+
+struct Push<'a> {
+    store: &'a Arc<ImageStore>,
+    name: &'a ImageName,
+    session: Session,
+    progress: &'a Sender,
+}
+
+impl Push<'_> {
+    /// Returns the manifest.
+    async fn image(&self, image: &StoredImage) -> Result<String, RuntimeError> {
+        let diff_ids = ImageConfig::parse(image.config_json.as_bytes())?.rootfs.diff_ids;
+        let mut layers = Vec::new();
+        for (layer, diff_id) in image.layers.iter().zip(&diff_ids) {
+            let _ = self.progress.send(Ok(step(diff_id, "Preparing", 0, 0))).await;
+            layers.push(self.layer(layer, diff_id));
+        }
+        let blobs: Vec<RemoteBlob> =
+            futures::stream::iter(layers).buffered(LAYERS_AT_ONCE).try_collect().await?;
+        let diff_ids = blobs.iter().map(|blob| blob.diff_id.as_str()).collect();
+        let config = with_layers(&image.config_json, diff_ids).map_err(|e| failed(PUSH, &e))?;
+        let (digest, size) = (digest_of(config.as_bytes()), config.len());
+        if !self.session.has_blob(&digest).await? {
+            self.session.put_blob(&digest, &Content::Memory(config.into()), |_| ()).await?;
+        }
+        let described = |blob: &RemoteBlob| {
+            let kind = oci_type(&blob.media_type);
+            json!({ "mediaType": kind, "digest": blob.digest, "size": blob.size })
+        };
+        let manifest = json!({
+            "schemaVersion": 2, "mediaType": MANIFEST,
+            "config": { "mediaType": CONFIG, "digest": digest, "size": size },
+            "layers": blobs.iter().map(described).collect::<Vec<_>>(),
+        })
+        .to_string();
+        self.session.put_manifest(MANIFEST, &manifest).await?;
+        Ok(manifest)
+    }
+
+    async fn layer(&self, layer: &str, diff_id: &str) -> Result<RemoteBlob, RuntimeError> {
+        let (blob, status) = match self.find(layer).await? {
+            Some(found) => found,
+            None => self.upload(layer, diff_id).await?,
+        };
+        let blob = RemoteBlob { repository: self.name.repository(), ..blob };
+        self.store.note_blob(layer, blob.clone());
+        let _ = self.progress.send(Ok(step(diff_id, &status, 0, 0))).await;
+        Ok(blob)
+    }
+
+    /// Looks for the layer in each form in which it was pulled or pushed.
+    async fn find(&self, layer: &str) -> Result<Option<(RemoteBlob, String)>, RuntimeError> {
+        let (known, mut asked) = (self.store.blobs_of(layer), BTreeSet::new());
+        for blob in &known {
+            if asked.insert(&blob.digest) && self.session.has_blob(&blob.digest).await? {
+                return Ok(Some((blob.clone(), EXISTS.into())));
+            }
+        }
+        for blob in &known {
+            if let Some(from) = source(self.name, blob)
+                && self.session.mount_blob(&blob.digest, from).await
+            {
+                return Ok(Some((blob.clone(), format!("Mounted from {from}"))));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn upload(&self, layer: &str, id: &str) -> Result<(RemoteBlob, String), RuntimeError> {
+        let (store, layer) = (Arc::clone(self.store), layer.to_owned());
+        let (blob, file) = blocking(PUSH, move || compress(&store, &layer)).await?;
+        // Another node makes the same bytes of the same layer.
+        if self.session.has_blob(&blob.digest).await? {
+            return Ok((blob, EXISTS.into()));
+        }
+        // A full channel loses a step, which the next one makes up for.
+        let tell = |sent| drop(self.progress.try_send(Ok(step(id, "Pushing", sent, blob.size))));
+        let content = Content::File(Arc::new(file), blob.size);
+        self.session.put_blob(&blob.digest, &content, tell).await?;
+        Ok((blob, "Pushed".into()))
+    }
+}
+
+/// The layer with gzip, which every puller reads, in a file without a name.
+fn compress(store: &ImageStore, layer: &str) -> Result<(RemoteBlob, File), RuntimeError> {
+    let dir = store.ingest_path()?;
+    let write = || {
+        let file = File::create_new(dir.join("blob"));
+        fs::remove_dir_all(&dir)?;
+        let room = Room::new(&store.layers_dir());
+        let spool = Spool { file: file?, measure: Measure::default(), room };
+        let mut packed = BufWriter::new(flate2::write::GzEncoder::new(spool, Default::default()));
+        store.write_archive(layer, &mut packed)?;
+        let spool = packed.into_inner().map_err(io::IntoInnerError::into_error)?.finish()?;
+        let ((digest, size), diff_id) = (spool.measure.finish(), store.archive_of(layer)?.digest);
+        let (repository, media_type) = (String::new(), oci_type("gzip"));
+        Ok((RemoteBlob { repository, media_type, digest, size, diff_id }, spool.file))
+    };
+    write().map_err(io_failed("compress a layer", &dir))
+}
+
+struct Spool {
+    file: File,
+    measure: Measure,
+    room: Room,
+}
+
+impl Write for Spool {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.room.take(bytes.len() as u64)?;
+        self.file.write_all(bytes)?;
+        self.measure.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// OCI's name for a type of layer: some pullers refuse docker's names in OCI's manifest.
+fn oci_type(media_type: &str) -> String {
+    let compression = ["gzip", "zstd"].into_iter().find(|end| media_type.ends_with(end));
+    compression.map_or_else(|| LAYER.to_owned(), |end| format!("{LAYER}+{end}"))
+}
+
+fn step(diff_id: &str, status: &str, current: u64, total: u64) -> PushItem {
+    let id = diff_id.trim_start_matches("sha256:").chars().take(12).collect();
+    PushItem::Progress(ImageProgress { id, status: status.to_owned(), current, total })
+}
+
+const EXISTS: &str = "Layer already exists";
+
+/// Docker's number.
+const LAYERS_AT_ONCE: usize = 5;
+
+/// Other repositories that one token names; it has to fit into a header.
+const SOURCES_MAX: usize = 8;
+
+/// Items waiting for a slow reader.
+const ITEMS_MAX: usize = 256;

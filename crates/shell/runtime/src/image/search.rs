@@ -1,0 +1,123 @@
+//! The search of a registry's index: `GET /v1/search`, which Docker Hub and a few others have.
+//!
+//! Owns: which registry a term means, and the request. Does not know: filters.
+//! Invariant: a login goes to the registry that the term names, and to no other.
+
+use ports::runtime::{RegistryAuth, RuntimeError};
+use serde::{Deserialize, Serialize};
+
+use super::DOCUMENT_BYTES_MAX;
+use super::login::{ClientAuth, Registry, log_in, open};
+use super::lookup::{api_host, login_failed};
+use super::reach::{read, ways};
+use crate::ContainerRuntime;
+use crate::fail::{failed, invalid, refused};
+
+/// One repository that was found, with the names of docker's API.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SearchResult {
+    pub name: String,
+    pub description: Option<String>,
+    pub star_count: u64,
+    pub is_official: bool,
+}
+
+#[derive(Deserialize)]
+struct Page {
+    results: Vec<SearchResult>,
+}
+
+impl ContainerRuntime {
+    /// Searches Docker Hub, or with `HOST/WORD` another registry.
+    pub async fn search_images(
+        &self,
+        term: &str,
+        limit: usize,
+        auth: Option<RegistryAuth>,
+    ) -> Result<Vec<SearchResult>, RuntimeError> {
+        search(term, limit, auth, self.inner.ways().insecure).await
+    }
+}
+
+/// The registry's host, and the words.
+fn split(term: &str) -> (&str, &str) {
+    let is_host = |first: &str| first == "localhost" || first.contains(['.', ':']);
+    let (host, words) =
+        term.split_once('/').filter(|(first, _)| is_host(first)).unwrap_or(("", term));
+    match api_host(host) {
+        hub if hub == api_host("") => (hub, words.strip_prefix("library/").unwrap_or(words)),
+        host => (host, words),
+    }
+}
+
+async fn search(
+    term: &str,
+    limit: usize,
+    auth: Option<RegistryAuth>,
+    insecure: &[String],
+) -> Result<Vec<SearchResult>, RuntimeError> {
+    if term.is_empty() || term.contains("://") {
+        return Err(invalid(
+            "term",
+            format!("{term:?}: write WORD or HOST/WORD, without a scheme"),
+        ));
+    }
+    let (host, words) = split(term);
+    let denied = |error| login_failed(host, error);
+    let (line, asked) = open(host, &ways(host, insecure).await).await.map_err(denied)?;
+    let shown = match auth {
+        None => ClientAuth::Anonymous,
+        Some(RegistryAuth::Password { username, password }) => {
+            ClientAuth::Basic(username, password)
+        }
+        Some(token) => {
+            let registry = Registry { line: &line, scopes: "registry:catalog:search" };
+            log_in(&registry, asked, Some(&token)).await.map_err(denied)?.auth
+        }
+    };
+    let request = line.free.get(line.url("/v1/search")).header("X-Docker-Token", "true");
+    let request = shown.sign(request.query(&[("q", words), ("n", &limit.to_string())]));
+    let broken = |error: reqwest::Error| failed(STEP, &error.without_url());
+    let answer = request.send().await.map_err(broken)?;
+    let status = answer.status();
+    let body = read(answer, DOCUMENT_BYTES_MAX as usize).await.map_err(broken)?;
+    let problem = match (status.as_u16(), serde_json::from_slice::<Page>(&body)) {
+        (200, Ok(page)) => return Ok(page.results.into_iter().take(limit).collect()),
+        (200 | 404 | 405 | 501, _) => format!(
+            "{host} cannot search; {} lists its repositories, and /v2/NAME/tags/list their tags",
+            line.url("/v2/_catalog")
+        ),
+        (401 | 403, _) => format!("{host} says {status}; log in first"),
+        _ => format!("{host} says {status}"),
+    };
+    Err(refused(STEP, problem))
+}
+
+const STEP: &str = "search the registry";
+
+#[cfg(test)]
+mod tests {
+    use super::super::login::tests::{http, serve};
+    use super::*;
+
+    #[test]
+    fn a_term_without_a_host_means_docker_hub() {
+        assert_eq!(split("library/redis"), ("index.docker.io", "redis"));
+        assert_eq!(split("team/app"), ("index.docker.io", "team/app"));
+        assert_eq!(split("docker.io/a.b"), ("index.docker.io", "a.b"));
+        assert_eq!(split("localhost/library/x"), ("localhost", "library/x"));
+    }
+
+    #[tokio::test]
+    async fn an_index_is_asked_with_the_login_and_the_limit() {
+        let page = r#"{"results":[{"name":"a","description":null,"star_count":3},{"name":"b"}]}"#;
+        let (address, server) = serve(vec![http("200 OK", "", "{}"), http("200 OK", "", page)]);
+        let auth = RegistryAuth::Password { username: "u".into(), password: "p".into() };
+        let found = search(&format!("{address}/a&b"), 1, Some(auth), &[]).await.unwrap();
+        assert_eq!(found, [SearchResult { name: "a".into(), star_count: 3, ..Default::default() }]);
+        let asked = server.join().unwrap().remove(1);
+        assert!(asked.starts_with("GET /v1/search?q=a%26b&n=1 "), "{asked}");
+        assert!(asked.contains("authorization: Basic dTpw"), "{asked}");
+    }
+}

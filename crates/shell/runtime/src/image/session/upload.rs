@@ -1,0 +1,212 @@
+//! Requests that write to a repository, by OCI's distribution specification.
+//!
+//! Owns: mounts, uploads, manifests, and their retries. Does not know: what blobs hold.
+//! Invariant: a login goes to the registry itself only, wherever that sends an upload.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use ports::runtime::RuntimeError;
+use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
+use reqwest::{Body, Response, StatusCode, Url};
+use tokio::sync::watch;
+
+use super::{Pass, Session};
+use crate::fail::refused;
+use crate::image::reach::{STALL_LIMIT, Way};
+use crate::image::retry::AskError;
+
+/// The bytes of a blob, which can be sent more than once.
+pub(crate) enum Content {
+    Memory(Bytes),
+    File(Arc<File>, u64),
+}
+
+impl Content {
+    pub(crate) fn size(&self) -> u64 {
+        match self {
+            Self::Memory(bytes) => bytes.len() as u64,
+            Self::File(_, size) => *size,
+        }
+    }
+
+    fn body(&self, sent: &watch::Sender<u64>) -> Body {
+        let (file, size, sent) = match self {
+            Self::Memory(bytes) => return bytes.clone().into(),
+            Self::File(file, size) => (Arc::clone(file), *size, sent.clone()),
+        };
+        Body::wrap_stream(futures::stream::try_unfold(0, move |at: u64| {
+            sent.send_replace(at);
+            let (file, length) = (Arc::clone(&file), (size - at).min(PIECE_BYTES));
+            let read = move || -> io::Result<_> {
+                let mut piece = vec![0; length as usize];
+                file.read_exact_at(&mut piece, at)?;
+                Ok((length > 0).then_some((piece, at + length)))
+            };
+            async move { tokio::task::spawn_blocking(read).await? }
+        }))
+    }
+}
+
+impl Session {
+    /// Asks for the right to write, and to read `sources`, other repositories of the registry.
+    pub(crate) fn for_pushing<'a>(mut self, sources: impl Iterator<Item = &'a str>) -> Self {
+        self.step = PUSH;
+        self.scopes.push_str(",push");
+        self.scopes.extend(sources.map(|source| format!(" repository:{source}:pull")));
+        self
+    }
+
+    pub(crate) async fn has_blob(&self, digest: &str) -> Result<bool, RuntimeError> {
+        let path = format!("blobs/{digest}");
+        let ask = |pass: &Pass| pass.auth.sign(pass.line.free.head(self.url(pass, &path)));
+        self.repeat(|| async {
+            match self.send(ask).await {
+                // Some deny a repository that the first upload will make.
+                Err(error) if error.is_missing() || error.is_denied() => Ok(false),
+                answer => answer.map(|_| true),
+            }
+        })
+        .await
+    }
+
+    /// `true` if the registry has taken the blob from another of its repositories.
+    pub(crate) async fn mount_blob(&self, digest: &str, from: &str) -> bool {
+        let Ok(answer) = self.begin(&[("mount", digest), ("from", from)]).await else {
+            return false;
+        };
+        if answer.status() == StatusCode::CREATED {
+            return true;
+        }
+        // It has begun an upload instead.
+        if let Some(url) = location(&answer).filter(|url| url.origin() == answer.url().origin()) {
+            let _ = self.send(|pass| pass.auth.sign(pass.line.faithful.delete(url.clone()))).await;
+        }
+        false
+    }
+
+    pub(crate) async fn put_blob(
+        &self,
+        digest: &str,
+        content: &Content,
+        progress: impl Fn(u64),
+    ) -> Result<(), RuntimeError> {
+        self.repeat(|| self.put_once(digest, content, &progress)).await
+    }
+
+    pub(crate) async fn put_manifest(
+        &self,
+        media_type: &str,
+        manifest: &str,
+    ) -> Result<(), RuntimeError> {
+        let path = format!("manifests/{}", self.reference);
+        let put = |pass: &Pass| {
+            let request = pass.line.faithful.put(self.url(pass, &path));
+            pass.auth.sign(request.header(CONTENT_TYPE, media_type).body(manifest.to_owned()))
+        };
+        self.repeat(|| self.send(put)).await.map(drop)
+    }
+
+    async fn begin(&self, query: &[(&str, &str)]) -> Result<Response, AskError> {
+        self.send(|pass| {
+            let request = pass.line.faithful.post(self.url(pass, "blobs/uploads/"));
+            pass.auth.sign(request.query(query).header(CONTENT_LENGTH, 0))
+        })
+        .await
+    }
+
+    async fn put_once(
+        &self,
+        digest: &str,
+        content: &Content,
+        progress: &impl Fn(u64),
+    ) -> Result<(), AskError> {
+        let begun = self.begin(&[]).await?;
+        let is_strict = self.pass().await.map_err(AskError::Login)?.line.way == Way::Checked;
+        let Some(mut url) = location(&begun).filter(|url| !is_strict || url.scheme() == "https")
+        else {
+            let words = "names no place for the upload, or one without TLS; a proxy before it \
+                         has to set X-Forwarded-Proto";
+            return Err(AskError::Login(refused(PUSH, format!("{} {words}", self.host))));
+        };
+        url.query_pairs_mut().append_pair("digest", digest);
+        let is_own = url.origin() == begun.url().origin();
+        let (sent, mut seen) = watch::channel(0);
+        let mut put = std::pin::pin!(self.send(|pass| {
+            let request = pass.line.patient.put(url.clone()).header(CONTENT_LENGTH, content.size());
+            let request = request.header(CONTENT_TYPE, "application/octet-stream");
+            let request = request.body(content.body(&sent));
+            if is_own { pass.auth.sign(request) } else { request }
+        }));
+        loop {
+            tokio::select! {
+                biased;
+                answer = &mut put => return answer.map(drop),
+                // After the last byte a registry moves the whole blob to its storage.
+                moved = tokio::time::timeout(5 * STALL_LIMIT, seen.changed()) => {
+                    drop(moved.map_err(io::Error::from)?);
+                    progress(*seen.borrow_and_update());
+                }
+            }
+        }
+    }
+
+    async fn repeat<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, RuntimeError>
+    where
+        F: Future<Output = Result<T, AskError>>,
+    {
+        let mut failures = 0;
+        loop {
+            failures += 1;
+            match attempt().await {
+                Ok(done) => return Ok(done),
+                Err(error) if failures > self.retries || error.is_final() => {
+                    return Err(self.explain(error));
+                }
+                Err(error) => tokio::time::sleep(error.pause(failures)).await,
+            }
+        }
+    }
+}
+
+fn location(answer: &Response) -> Option<Url> {
+    answer.url().join(answer.headers().get(LOCATION)?.to_str().ok()?).ok()
+}
+
+pub(crate) const PUSH: &str = "push the image";
+
+const PIECE_BYTES: u64 = 512 * 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::image::login::tests::{CHALLENGE, http, serve};
+    use crate::image::reference::parse_name;
+
+    #[tokio::test]
+    async fn a_token_for_pushing_is_shown_to_the_registry_only() {
+        let (storage, stored) =
+            serve(vec![http("503 Service Unavailable", "", ""), http("201 Created", "", "")]);
+        let begun = http("202 Accepted", &format!("Location: http://{storage}/up?a=b\r\n"), "");
+        let (address, registry) = serve(vec![
+            http("401 Unauthorized", CHALLENGE, ""),
+            http("200 OK", "", r#"{"token": "both"}"#),
+            begun.clone(),
+            begun,
+        ]);
+        let text = format!("{address}/team/app:1");
+        let session = Session::new(&parse_name(&text).unwrap(), &text, None, &[]);
+        let session = session.for_pushing(["base"].into_iter());
+        session.put_blob("sha256:1", &Content::Memory("blob".into()), |_| ()).await.unwrap();
+        let asked = registry.join().unwrap();
+        let scopes = "scope=repository%3Ateam%2Fapp%3Apull%2Cpush&scope=repository%3Abase%3Apull ";
+        assert!(asked[1].contains(scopes), "{}", asked[1]);
+        assert!(asked[3].contains("authorization: Bearer both"), "{}", asked[3]);
+        let put = stored.join().unwrap().remove(1);
+        assert!(put.starts_with("PUT /up?a=b&digest=sha256%3A1 "), "{put}");
+        assert!(put.ends_with("blob") && !put.contains("authorization"), "{put}");
+    }
+}

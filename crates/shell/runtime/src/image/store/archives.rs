@@ -1,0 +1,108 @@
+//! Layers on their way out of the store.
+//!
+//! Owns: the archive of a stored layer, and notes on where registries have it.
+//! Does not know: who reads the archive.
+//! Invariant: notes only save work. Without them everything is measured or sent again.
+
+use std::fs;
+use std::io::{self, Write};
+
+use serde::{Deserialize, Serialize};
+
+use super::ImageStore;
+use crate::image::digest::Measure;
+use crate::image::outline::{OUTLINE, replay};
+use crate::image::tree::write_layer;
+
+/// The uncompressed archive that a layer gives, the same each time.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LayerArchive {
+    pub(crate) digest: String,
+    pub(crate) bytes: u64,
+    /// The one that was unpacked; else it is packed from the files.
+    is_replayed: bool,
+}
+
+/// A layer as one repository has it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RemoteBlob {
+    /// With the registry: `docker.io/library/debian`.
+    pub(crate) repository: String,
+    pub(crate) media_type: String,
+    pub(crate) digest: String,
+    pub(crate) size: u64,
+    pub(crate) diff_id: String,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Notes {
+    archive: Option<LayerArchive>,
+    /// The latest first.
+    blobs: Vec<RemoteBlob>,
+}
+
+impl ImageStore {
+    /// Reads the whole layer when it is asked for the first time.
+    pub(crate) fn archive_of(&self, layer: &str) -> io::Result<LayerArchive> {
+        if let Some(known) = self.notes(layer).archive {
+            return Ok(known);
+        }
+        let (files, mut measure) = (self.files_dir(layer), Measure::default());
+        let original = replay(&self.layer_dir(layer).join(OUTLINE), &files, &mut measure);
+        let (mut digest, mut bytes) = measure.finish();
+        let is_replayed = original.is_ok_and(|original| original == digest);
+        if !is_replayed {
+            let mut measure = Measure::default();
+            write_layer(&files, &mut measure)?;
+            (digest, bytes) = measure.finish();
+        }
+        let archive = LayerArchive { digest, bytes, is_replayed };
+        self.note(layer, |notes| notes.archive = Some(archive.clone()));
+        Ok(archive)
+    }
+
+    /// Writes the archive that [`Self::archive_of`] describes.
+    pub(crate) fn write_archive(&self, layer: &str, out: &mut dyn Write) -> io::Result<()> {
+        let files = self.files_dir(layer);
+        match self.archive_of(layer)?.is_replayed {
+            true => replay(&self.layer_dir(layer).join(OUTLINE), &files, out).map(drop),
+            false => write_layer(&files, out),
+        }
+    }
+
+    pub(crate) fn blobs_of(&self, layer: &str) -> Vec<RemoteBlob> {
+        self.notes(layer).blobs
+    }
+
+    /// Only for a blob whose content this node has seen: a push takes its word for the layer.
+    pub(crate) fn note_blob(&self, layer: &str, blob: RemoteBlob) {
+        self.note(layer, |notes| {
+            notes.blobs.retain(|known| *known != blob);
+            notes.blobs.insert(0, blob);
+            notes.blobs.truncate(BLOBS_MAX);
+        });
+    }
+
+    fn notes(&self, layer: &str) -> Notes {
+        let bytes = fs::read(self.layer_dir(layer).join(NOTES)).unwrap_or_default();
+        serde_json::from_slice(&bytes).unwrap_or_default()
+    }
+
+    fn note(&self, layer: &str, change: impl FnOnce(&mut Notes)) {
+        let _change = self.change();
+        let mut notes = self.notes(layer);
+        change(&mut notes);
+        let path = self.layer_dir(layer).join(NOTES);
+        let next = path.with_extension("next");
+        let bytes = serde_json::to_vec(&notes).map_err(io::Error::other);
+        let written = bytes.and_then(|bytes| fs::write(&next, bytes));
+        if let Err(error) = written.and_then(|()| fs::rename(&next, &path)) {
+            tracing::debug!(layer, %error, "a note on a layer is not kept");
+        }
+    }
+}
+
+const NOTES: &str = "notes.json";
+
+/// Each may cost a push one request.
+const BLOBS_MAX: usize = 8;
