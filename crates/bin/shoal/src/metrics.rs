@@ -42,8 +42,12 @@ pub(crate) async fn serve(node: Arc<Node>, server: Server) {
 
 async fn facts(node: &Node) -> Result<Facts, Unavailable> {
     let member = node.facts_now().and_then(|facts| {
-        let (cluster, node) = (facts.cluster?, facts.node?);
-        Some(MemberFacts { cluster, node, manager: facts.manager })
+        Some(MemberFacts {
+            cluster: facts.cluster?,
+            node: facts.node?,
+            manager: facts.manager,
+            image_bytes: node.image_traffic(),
+        })
     });
     let manager = match node.standing_now() {
         Standing::Manager(cluster) => Some(of_manager(*cluster).await?),

@@ -45,6 +45,7 @@ impl Decider for Orphans {
             | Event::Network(_)
             | Event::Data(_)
             | Event::Guest(_)
+            | Event::Images
             | Event::Cluster => None,
         };
         dirty.extend(node.filter(|node| is_silent(view, *node)));

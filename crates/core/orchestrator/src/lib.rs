@@ -62,7 +62,7 @@ impl Decider for Orchestrator {
                 dirty.extend(view.services().filter(minds).map(|service| service.id));
             }
             Event::Cluster => Self::mark_all(view, dirty),
-            Event::Network(_) | Event::Data(_) | Event::Guest(_) => {}
+            Event::Network(_) | Event::Data(_) | Event::Guest(_) | Event::Images => {}
         }
     }
 

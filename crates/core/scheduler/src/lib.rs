@@ -50,7 +50,11 @@ impl Decider for Scheduler {
                 view.pending_count() > 0
                     || view.service(*service).is_some_and(|service| reason::stands(service))
             }
-            Event::Cluster | Event::Network(_) | Event::Data(_) | Event::Guest(_) => false,
+            Event::Cluster
+            | Event::Network(_)
+            | Event::Data(_)
+            | Event::Guest(_)
+            | Event::Images => false,
         };
         if concerns {
             dirty.insert(());

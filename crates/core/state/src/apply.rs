@@ -221,6 +221,9 @@ impl Snapshot {
             Change::CreateData { .. } | Change::UpdateData { .. } | Change::RemoveData(_) => {
                 self.apply_data_change(stamp, change, events)
             }
+            Change::SetImage(image) => self.set_image(image, events),
+            Change::KeepImage { key, keepers } => self.keep_image(key, keepers, events),
+            Change::RemoveImage(key) => self.remove_image(key, events),
             other => self.apply_network_change(stamp, other, events),
         }
     }

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use types::{
-    Balance, Cluster, ClusterSpec, Connection, DataId, DataKind, DataSpec, Endpoint, Guest, JobRun,
-    ManagerStatus, NetworkId, NetworkSpec, Node, NodeDescription, NodeId, NodeRole, NodeSpec,
-    NodeStatus, Reason, ServiceId, ServiceSpec, SlotKey, Subnet, Succession, Tally, TaskId,
-    TaskNetwork, TaskState, TaskStatus, UpdateStatus,
+    Balance, Cluster, ClusterSpec, Connection, DataId, DataKind, DataSpec, Endpoint, Guest,
+    ImageKey, JobRun, ManagerStatus, NetworkId, NetworkSpec, Node, NodeDescription, NodeId,
+    NodeRole, NodeSpec, NodeStatus, Reason, ServiceId, ServiceSpec, SharedImage, SlotKey, Subnet,
+    Succession, Tally, TaskId, TaskNetwork, TaskState, TaskStatus, UpdateStatus,
 };
 
 /// One change. Lists of tasks keep a change of thousands small.
@@ -175,6 +175,14 @@ pub enum Change {
     RemoveData(DataId),
     /// Replaces the record of a guest; one without connections is removed. From level 3 on.
     SetGuest(Box<Guest>),
+    /// Stores a record; a current one takes the name from the others. From level 3 on.
+    SetImage(Box<SharedImage>),
+    KeepImage {
+        key: ImageKey,
+        keepers: Vec<NodeId>,
+    },
+    /// Removes a record, unless it has become current again.
+    RemoveImage(ImageKey),
     /// It is not any more on a network that it was connected to.
     DisconnectTask {
         task: TaskId,
@@ -244,6 +252,7 @@ impl Author {
             | Change::RemoveNetwork(_)
             | Change::CreateData { .. }
             | Change::UpdateData { .. }
+            | Change::SetImage(_)
             | Change::RemoveData(_) => self == Self::Api,
             Change::SetNodeNumber { .. }
             | Change::AdmitTasks(_)
@@ -264,9 +273,11 @@ impl Author {
             | Change::RemoveTasks(_)
             | Change::SetTally { .. } => self == Self::Orchestrator,
             Change::AssignTasks(_) => self == Self::Scheduler,
-            Change::DescribeNode { .. } | Change::SetNodeStatus { .. } | Change::ReportTasks(_) => {
-                self == Self::Dispatch
-            }
+            Change::DescribeNode { .. }
+            | Change::SetNodeStatus { .. }
+            | Change::KeepImage { .. }
+            | Change::RemoveImage(_)
+            | Change::ReportTasks(_) => self == Self::Dispatch,
             Change::RaiseFormatLevel(_)
             | Change::EndSuccession { .. }
             | Change::SetNodeRole { .. }

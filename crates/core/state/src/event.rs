@@ -16,6 +16,8 @@ pub enum Event {
     Data(DataId),
     /// A standalone container on networks of the cluster.
     Guest(TaskId),
+    /// The table of shared images.
+    Images,
     /// A task, with its service and its node (for a removed one: as they were).
     Task {
         task: TaskId,

@@ -81,6 +81,10 @@ impl Restore {
         self.guests.push(guest);
     }
 
+    pub fn image(&mut self, image: types::SharedImage) {
+        self.state.images.insert(image);
+    }
+
     pub fn tally(&mut self, service: ServiceId, slot: SlotKey, tally: Tally) {
         self.state.tallies.insert((service, slot), Arc::new(tally));
     }

@@ -26,6 +26,7 @@ fn is_remedy(view: &Snapshot, change: &Change) -> bool {
         | Change::RemoveNode(_)
         | Change::DesireTasks { .. }
         | Change::DisconnectTask { .. } => true,
+        Change::SetImage(image) => !image.is_current,
         Change::UpdateNode { spec, .. } => spec.availability == Availability::Drain,
         Change::UpdateService { id, spec, .. } => {
             let known = view.service(*id).map(|service| &service.spec.mode);

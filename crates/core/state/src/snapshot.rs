@@ -42,6 +42,7 @@ pub struct Snapshot {
     pub(crate) net: Networks,
     pub(crate) data: OrdMap<DataId, Arc<DataFile>>,
     pub(crate) data_names: OrdMap<(DataKind, Arc<str>), DataId>,
+    pub(crate) images: crate::ImageTable,
 }
 
 impl Snapshot {

@@ -33,6 +33,7 @@ mod random_name;
 mod schedule;
 mod security_options;
 mod service;
+mod shared_image;
 mod size;
 mod spec;
 mod task;
@@ -84,6 +85,7 @@ pub use paths::{BadPath, NetworkCheck, PathCheck, PathTrouble, TunnelCheck};
 pub use random_name::random_name;
 pub use schedule::Schedule;
 pub use service::{Balance, JobRun, Reason, Revision, Service, UpdateState, UpdateStatus};
+pub use shared_image::{ImageKey, ImageOrigin, SharedImage};
 pub use size::parse_size;
 pub use spec::{
     EndpointSpec, FailureAction, LogDriver, NetworkAttachment, Placement, PortSpec, ReplicatedJob,

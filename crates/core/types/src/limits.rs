@@ -70,6 +70,12 @@ pub const TUNNEL_DROP_BYTES_MAX: usize = 64;
 pub const SUSPECTS_ONE_IN: usize = 3;
 /// Images that a node reports; more are left out, which only costs a preference.
 pub const REPORTED_IMAGES_MAX: usize = 1_000;
+/// Names of built and loaded images: every node gets them all, in one message.
+pub const SHARED_IMAGES_MAX: usize = 10_000;
+/// Nodes that keep an image which no registry has: it outlives the loss of one.
+pub const IMAGE_KEEPERS: usize = 2;
+/// The first format level whose nodes send data to each other.
+pub const PEERS_LEVEL: u32 = 3;
 /// Devices with a name that a node reports.
 pub const REPORTED_DEVICES_MAX: usize = 1_000;
 /// Restart times remembered per slot: enough for every `--restart-max-attempts` up to it.

@@ -167,6 +167,8 @@ pub struct NodeDescription {
     pub named: Claims,
     /// A digest of the authorities that it trusts; empty: an older version that says nothing of it.
     pub trust: String,
+    /// Highest format level of its program; zero before level 3.
+    pub format_level: u32,
 }
 
 impl NodeDescription {
@@ -180,6 +182,9 @@ impl NodeDescription {
             self.resources.generic.clear();
             self.platform.variant.clear();
             self.trust.clear();
+        }
+        if level < 3 {
+            self.format_level = 0;
         }
         self
     }
@@ -331,6 +336,13 @@ impl Node {
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.status.state == NodeState::Down
+    }
+
+    /// It answers, and its program sends data to other nodes.
+    #[must_use]
+    pub fn is_peer(&self) -> bool {
+        self.status.state == NodeState::Ready
+            && self.description.format_level >= crate::limits::PEERS_LEVEL
     }
 
     /// Its tasks are to leave it.

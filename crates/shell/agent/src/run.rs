@@ -161,6 +161,7 @@ where
             network: options.network,
             clock: options.clock,
             updates: updates_tx,
+            images: options.images,
         };
         let node = Arc::new(node);
         let map_queue = Arc::new(Queue::default());
@@ -481,11 +482,8 @@ where
             self.contact.heard(now);
         }
         match message.message {
-            Some(In::Welcome(welcome)) => {
-                self.choice.succeeded();
-                self.set_heartbeat(welcome.heartbeat_ms);
-                self.orders.send_modify(|orders| orders.connected = true);
-            }
+            Some(In::Welcome(welcome)) => self.welcomed(welcome),
+            Some(In::Images(images)) => crate::images::take(self.node.images.as_ref(), images),
             Some(In::Redirect(redirect)) => {
                 self.choice.redirected(redirect.leader);
                 self.hang_up("sent to another manager");
@@ -510,7 +508,8 @@ where
     /// Whoever calls gives up by himself when nobody has the time.
     fn pass_on(&mut self, call: v1::Call) {
         if let Connection::Up(session) = &self.connection {
-            let call = Call { manager: session.address.clone(), id: call.id.into() };
+            let call =
+                Call { manager: session.address.clone(), id: call.id.into(), peer: call.peer };
             if self.calls.try_send(call).is_err() {
                 tracing::warn!("a manager's call is not answered: too many at a time");
             }

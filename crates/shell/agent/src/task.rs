@@ -7,11 +7,10 @@
 use std::sync::Arc;
 
 use base::{Millis, Timestamp, chain};
-use futures::StreamExt;
 use lifecycle::{DesiredTask, Health, Observation, Step, decide_failure, decide_step};
 use ports::Clock;
 use ports::network::{ContainerSetup, Network};
-use ports::runtime::{ContainerState, HealthCounts, PullItem, Runtime, RuntimeError};
+use ports::runtime::{ContainerState, HealthCounts, Runtime, RuntimeError};
 use template::Scope;
 use tokio::sync::{mpsc, watch};
 use types::{Attachment, Claims, Fault, TaskId, TaskSpec, TaskState, TaskStatus};
@@ -45,6 +44,7 @@ pub(crate) struct Node<R, N, C> {
     pub network: N,
     pub clock: C,
     pub updates: mpsc::Sender<Update>,
+    pub images: Option<crate::ImageLinks>,
 }
 
 /// One task, its loop's own.
@@ -294,20 +294,15 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
         self.node.network.attach(&self.network.container).await
     }
 
-    /// Pulls the image unless this node has it.
+    /// Fetches the image unless this node has it.
     async fn image(&self) -> Result<(), RuntimeError> {
         let reference = &self.spec.container.image;
-        if self.node.runtime.find_image(reference).await?.is_some() {
-            return Ok(());
-        }
         let login = data_files::login(self.identity.service, &self.data_files.borrow());
-        let mut pull = self.node.runtime.pull_image(reference, login);
-        while let Some(item) = pull.next().await {
-            if let PullItem::Done(_) = item? {
-                return Ok(());
-            }
+        match &self.node.images {
+            Some(links) => (links.provider)(reference.clone(), login).await,
+            None if self.node.runtime.find_image(reference).await?.is_some() => Ok(()),
+            None => crate::pull(&self.node.runtime, reference, login).await,
         }
-        Err(RuntimeError::ImageMissing { reference: reference.clone(), detail: String::new() })
     }
 
     /// Secrets and configs are in memory only: after a restart a manager has to send them again.

@@ -64,6 +64,7 @@ fn of_node(table: Table) -> Table {
         .on(POST, "/images/{}/push", Here, Admin, node::registry::push)
         .on(POST, "/images/{}/tag", Here, Admin, images::tag)
         .on(DELETE, "/images/{}", Here, Admin, images::remove)
+        .on(GET, "/shoal/images/{}/json", Here, View, node::sharing::get)
         .on(GET, "/distribution/{}/json", Here, View, images::distribution)
 }
 

@@ -53,6 +53,7 @@ pub struct Managers<S, C> {
     pub dispatcher: DispatcherHandle,
     pub broker: LogBroker,
     pub answerer: Answerer,
+    pub exchange: crate::peers::Exchange,
 }
 
 /// All services of the managers' port, Raft's own aside.
@@ -230,6 +231,15 @@ impl<S: Store, C: Clock> Dispatcher for Sessions<S, C> {
     async fn set_guest(&self, request: Request<v1::Guest>) -> Result<Response<v1::Guest>, Status> {
         let node = self.caller(&request)?;
         answer(self.connections(node).set_guest(request.into_inner()).await)
+    }
+
+    async fn report_image(
+        &self,
+        request: Request<v1::ImageReport>,
+    ) -> Result<Response<v1::Empty>, Status> {
+        let node = self.caller(&request)?;
+        let taken = self.managers.exchange.take_report(node, request.into_inner()).await;
+        answer(taken.map(|()| v1::Empty {}))
     }
 
     async fn publish_logs(

@@ -45,6 +45,7 @@ const RPCS: &[(Access, &str, &[&str])] = &[
             "ConnectTask",
             "DisconnectTask",
             "SetGuest",
+            "ReportImage",
             "PublishLogs",
         ],
     ),

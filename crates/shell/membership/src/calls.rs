@@ -11,19 +11,14 @@ use agent::Call;
 use futures::future::BoxFuture;
 use manager::Answerer as ForwardAnswerer;
 use pki::{ExpectedPeer, NodeTls};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::Node;
 
 /// A connection to a manager, which asks on it.
-pub type Connection = Box<dyn Duplex>;
-
-/// Both directions of a connection.
-pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}
+pub type Connection = ports::peers::PeerStream;
 
 /// Answers what is asked on a connection, until it ends.
 pub type CallAnswerer = Box<dyn Fn(Connection) -> BoxFuture<'static, ()> + Send + Sync>;
@@ -58,6 +53,7 @@ impl Answerers {
     pub(crate) fn of_member(
         &self,
         tls: &Arc<NodeTls>,
+        peers: manager::peers::PeerAnswerer,
     ) -> Result<mpsc::Sender<Call>, pki::TlsError> {
         let connector = pki::connector_for(tls, ExpectedPeer::default(), manager::CALL_PROTOCOL)?;
         let (calls, mut wanted) = mpsc::channel::<Call>(WAITING_MAX);
@@ -69,7 +65,8 @@ impl Answerers {
                     answering.join_next().await;
                 }
                 while answering.try_join_next().is_some() {}
-                let (connector, taker) = (connector.clone(), taker.clone());
+                let (connector, taker, peers) =
+                    (connector.clone(), taker.clone(), Arc::clone(&peers));
                 answering.spawn(async move {
                     let Some((answer, _)) = taker.0.get() else { return };
                     let opened = async {
@@ -79,7 +76,10 @@ impl Answerers {
                         std::io::Result::Ok(connection)
                     };
                     match opened.await {
-                        Ok(connection) => answer(Box::new(connection)).await,
+                        Ok(connection) => match call.peer {
+                            Some(peer) => peers(peer, Box::new(connection)).await,
+                            None => answer(Box::new(connection)).await,
+                        },
                         Err(error) => {
                             tracing::warn!(manager = call.manager, %error, "call not answered");
                         }

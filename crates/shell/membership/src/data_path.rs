@@ -47,7 +47,10 @@ impl Node {
             let images = self.runtime.list_images().await.unwrap_or_default();
             let mut references: Vec<String> = images
                 .into_iter()
-                .flat_map(|image| image.references.into_iter().chain(image.digests))
+                .flat_map(|image| {
+                    let id = self.images.is_shared(&image).then_some(image.id);
+                    image.references.into_iter().chain(image.digests).chain(id)
+                })
                 .collect();
             references.sort();
             references.dedup();

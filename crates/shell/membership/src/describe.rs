@@ -61,6 +61,7 @@ impl Machine {
             devices,
             named,
             trust: String::new(),
+            format_level: types::limits::FORMAT_LEVEL,
         }
     }
 }

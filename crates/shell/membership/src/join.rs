@@ -262,3 +262,16 @@ pub(crate) async fn set_guest(
     })
     .await
 }
+
+/// Tells the leader what has become of an image on this node.
+pub(crate) async fn report_image(
+    tls: &Arc<NodeTls>,
+    managers: &[String],
+    report: &v1::ImageReport,
+) -> Result<(), Fault> {
+    ask_as_member(tls, managers, |channel| async move {
+        DispatcherClient::new(channel).report_image(report.clone()).await
+    })
+    .await
+    .map(drop)
+}

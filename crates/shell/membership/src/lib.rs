@@ -14,9 +14,11 @@ mod data_path;
 mod describe;
 mod found;
 mod guests;
+mod images;
 mod join;
 mod lock;
 mod own_networks;
+mod peers;
 mod renewal;
 mod requests;
 mod room;
@@ -103,6 +105,8 @@ pub struct Node {
     turns: standalone::Turns,
     /// One request for addresses at a time: side by side they would all be offered the same.
     admitting: Mutex<()>,
+    images: images::Images,
+    peers: peers::Peers,
 }
 
 /// Running membership of this node, if there is one, and the error or lock that keeps it from
@@ -157,6 +161,8 @@ impl Node {
         let description = machine.description(&options, Vec::new(), Vec::new());
         Self {
             dir: SwarmDir::new(&options.data_dir),
+            images: images::Images::open(&options.data_dir),
+            peers: peers::Peers::default(),
             options,
             machine,
             runtime,
@@ -226,7 +232,11 @@ impl Node {
     }
 
     /// The manager of this node, with the Raft number it has or one that the leader gives it.
-    async fn start_manager(&self, settings: &Settings, tls: &Arc<NodeTls>) -> Result<ManagerPart> {
+    async fn start_manager(
+        self: &Arc<Self>,
+        settings: &Settings,
+        tls: &Arc<NodeTls>,
+    ) -> Result<ManagerPart> {
         let raft_id = match store::stored_raft_id(&self.dir.raft())? {
             Some(raft_id) => raft_id,
             None => {
@@ -240,7 +250,7 @@ impl Node {
     }
 
     async fn open_manager(
-        &self,
+        self: &Arc<Self>,
         settings: &Settings,
         tls: &Arc<NodeTls>,
         raft_id: u64,
@@ -248,7 +258,12 @@ impl Node {
         ManagerPart::start(self.manager_parts(settings, tls, raft_id)).await
     }
 
-    fn manager_parts(&self, settings: &Settings, tls: &Arc<NodeTls>, raft_id: u64) -> Parts {
+    fn manager_parts(
+        self: &Arc<Self>,
+        settings: &Settings,
+        tls: &Arc<NodeTls>,
+        raft_id: u64,
+    ) -> Parts {
         Parts {
             data_dir: self.options.data_dir.clone(),
             raft_dir: self.dir.raft(),
@@ -262,6 +277,7 @@ impl Node {
             ids: self.id_source(),
             conditions: self.conditions.clone(),
             answerer: self.answerers.forwarded(),
+            peer_answerer: self.peer_answerer(),
         }
     }
 
@@ -286,7 +302,8 @@ impl Node {
             description: self.description.subscribe(),
             conditions: self.conditions.subscribe(),
             paths: self.network.path_links(),
-            calls: self.answerers.of_member(&tls)?,
+            calls: self.answerers.of_member(&tls, self.peer_answerer())?,
+            images: Some(self.image_links()),
         };
         let (agent, handle) = wiring::agent(options, stopped)?;
         let managers = handle.orders.borrow().managers.clone();
@@ -294,7 +311,11 @@ impl Node {
         let agent_task = tokio::spawn(agent);
         let (node, orders) = (Arc::clone(self), handle.orders.clone());
         let keeper = tokio::spawn(async move {
-            tokio::join!(keep_membership(Arc::clone(&node), orders), node.keep_guests());
+            tokio::join!(
+                keep_membership(Arc::clone(&node), orders),
+                node.keep_guests(),
+                node.keep_images()
+            );
         });
         Ok(Member { settings, tls, manager, agent: handle, agent_task, stop_agent, keeper })
     }
@@ -483,6 +504,7 @@ impl Node {
             stop_member(member).await;
         }
         (active.error, active.locked) = (None, false);
+        self.images.table.send_replace(None);
         let graces = self.stop_graces();
         // The file that makes this node a member goes first.
         self.dir.clear().map_err(|error| internal(&error))?;

@@ -84,11 +84,11 @@ pub(super) struct PublishedStanding {
 }
 
 #[derive(Clone)]
-struct PublishedMember {
-    settings: Settings,
-    tls: Arc<NodeTls>,
+pub(super) struct PublishedMember {
+    pub settings: Settings,
+    pub tls: Arc<NodeTls>,
     manager: Option<ClusterApi>,
-    orders: watch::Receiver<NodeOrders>,
+    pub orders: watch::Receiver<NodeOrders>,
 }
 
 impl PublishedStanding {
@@ -167,6 +167,11 @@ impl Node {
     /// while for a membership that begins.
     pub async fn standing(&self) -> Standing {
         settled(&self.shown).await.standing()
+    }
+
+    /// `None` outside a cluster.
+    pub(super) async fn member(&self) -> Option<PublishedMember> {
+        settled(&self.shown).await.member
     }
 
     /// This node's certificate and the managers' addresses; `None` outside a cluster.

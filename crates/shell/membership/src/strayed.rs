@@ -39,7 +39,11 @@ impl Node {
     }
 
     /// Takes part in the managers' log as a new member, in place of the one that is running.
-    pub(super) async fn join_anew(&self, member: &mut Member, managers: &[String]) -> Result<()> {
+    pub(super) async fn join_anew(
+        self: &std::sync::Arc<Self>,
+        member: &mut Member,
+        managers: &[String],
+    ) -> Result<()> {
         let address = member.settings.advertise.to_string();
         let joined = join::join_managers(&member.tls, managers, &address).await;
         let raft_id = joined.context("the managers do not take this node")?;

@@ -33,6 +33,8 @@ pub struct MemberFacts {
     pub cluster: ClusterId,
     pub node: NodeId,
     pub manager: bool,
+    /// Bytes of layers that went to other nodes, and that came from them.
+    pub image_bytes: (u64, u64),
 }
 
 /// The cluster as a manager sees it.

@@ -94,6 +94,16 @@ impl Writer<'_> {
         let labels =
             vec![("swarm_id", member.cluster.to_string()), ("node_id", member.node.to_string())];
         self.gauges("swarm_node_info", "Information related to the swarm", [(labels, 1)])?;
+        for (name, help, bytes) in [
+            ("shoal_image_sent", "Bytes of layers that went to other nodes", member.image_bytes.0),
+            (
+                "shoal_image_received",
+                "Bytes of layers that came from other nodes",
+                member.image_bytes.1,
+            ),
+        ] {
+            self.counters(name, help, &Unit::Bytes, [(Labels::new(), bytes)])?;
+        }
         let help = "Whether this node is a manager or not";
         self.gauge("swarm_node_manager", help, u64::from(member.manager))
     }

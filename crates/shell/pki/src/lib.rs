@@ -11,6 +11,7 @@ pub mod ca;
 mod client_tls;
 pub mod connect;
 pub mod data_key;
+pub mod direct;
 pub mod divert;
 pub mod files;
 pub mod identity;

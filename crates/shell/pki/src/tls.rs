@@ -103,7 +103,16 @@ impl NodeTls {
         expected: ExpectedPeer,
         protocol: &[u8],
     ) -> Result<Arc<ClientConfig>, TlsError> {
-        let check = ServerCheck { tls: Arc::clone(self), expected };
+        self.client_config_for(expected, Some(crate::Role::Manager), protocol)
+    }
+
+    pub(crate) fn client_config_for(
+        self: &Arc<Self>,
+        expected: ExpectedPeer,
+        role: Option<crate::Role>,
+        protocol: &[u8],
+    ) -> Result<Arc<ClientConfig>, TlsError> {
+        let check = ServerCheck { tls: Arc::clone(self), expected, role };
         let mut config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(TlsError::Provider)?

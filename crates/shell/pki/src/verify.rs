@@ -48,9 +48,10 @@ impl Trust {
         &self,
         leaf: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
+        role: Role,
         now: UnixTime,
     ) -> Result<Identity, Error> {
-        let name = ServerName::try_from(Role::Manager.unit())
+        let name = ServerName::try_from(role.unit())
             .map_err(|_| Error::General("server name".to_owned()))?;
         self.server.verify_server_cert(leaf, chain, &name, &[], now)?;
         identity(leaf)
@@ -64,11 +65,13 @@ pub struct ExpectedPeer {
     pub node: Option<Id>,
 }
 
-/// A server that must be a manager of this node's cluster.
+/// A server of this node's cluster.
 #[derive(Debug)]
 pub(crate) struct ServerCheck {
     pub(crate) tls: Arc<NodeTls>,
     pub(crate) expected: ExpectedPeer,
+    /// `None`: any role.
+    pub(crate) role: Option<Role>,
 }
 
 impl ServerCertVerifier for ServerCheck {
@@ -80,9 +83,10 @@ impl ServerCertVerifier for ServerCheck {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let found = self.tls.trust().check_server(end_entity, intermediates, now)?;
+        let role = self.role.map_or_else(|| identity(end_entity).map(|said| said.role), Ok)?;
+        let found = self.tls.trust().check_server(end_entity, intermediates, role, now)?;
         let own = self.tls.identity();
-        if found.role != Role::Manager {
+        if found.role != role {
             return Err(refuse(PeerMismatch::Role(found.role)));
         }
         if found.cluster != own.cluster {
@@ -189,8 +193,9 @@ impl PinCheck {
         let root = chain.iter().find(pinned).ok_or(PeerMismatch::Digest)?;
         let root = root.clone().into_owned();
         let trust = Trust::new(std::slice::from_ref(&root)).ok_or(PeerMismatch::Root)?;
-        let found =
-            trust.check_server(leaf, chain, now).map_err(|error| mismatch_of(error, now))?;
+        let found = trust
+            .check_server(leaf, chain, Role::Manager, now)
+            .map_err(|error| mismatch_of(error, now))?;
         if found.role != Role::Manager {
             return Err(PeerMismatch::Role(found.role));
         }

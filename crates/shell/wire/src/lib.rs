@@ -32,7 +32,7 @@ pub mod fuzzing;
 mod log;
 
 pub use convert::{
-    ERROR_KEY, bad_paths, fault_of, id, names_from_wire, names_to_wire, optional_id, status_of,
+    ERROR_KEY, bad_paths, fault_of, id, ids, names_from_wire, names_to_wire, optional_id, status_of,
 };
 pub use generated::agent::v1 as agent_v1;
 pub use generated::raft::v1 as raft_v1;

@@ -280,6 +280,15 @@ fn task_change_to_wire(change: &Change) -> Form {
             spec: Some((&**spec).into()),
         }),
         Change::RemoveData(id) => Form::RemoveData(bytes_of(id.0)),
+        Change::SetImage(image) => Form::SetImage(image.as_ref().into()),
+        Change::KeepImage { key: (name, id), keepers } => Form::KeepImage(form::KeepImage {
+            name: name.clone(),
+            id: id.clone(),
+            keepers: keepers.iter().map(|node| bytes_of(node.0)).collect(),
+        }),
+        Change::RemoveImage((name, id)) => {
+            Form::RemoveImage(crate::v1::ImageKey { name: name.clone(), id: id.clone() })
+        }
         other => network::change_to_wire(other),
     }
 }
@@ -457,6 +466,11 @@ fn task_change_from_wire(form: Form) -> Result<Change, Fault> {
             spec: Arc::new(needed_plain(f.spec, "spec")?),
         },
         Form::RemoveData(id) => Change::RemoveData(identity(&id, "id")?),
+        Form::SetImage(image) => Change::SetImage(Box::new(image.try_into()?)),
+        Form::KeepImage(f) => {
+            Change::KeepImage { key: (f.name, f.id), keepers: crate::ids(&f.keepers, "keepers")? }
+        }
+        Form::RemoveImage(f) => Change::RemoveImage((f.name, f.id)),
         other => network::change_from_wire(other)?,
     })
 }

@@ -63,6 +63,8 @@ pub struct Parts {
     pub conditions: watch::Sender<Vec<Condition>>,
     /// Answers the requests that other managers forward.
     pub answerer: Answerer,
+    /// Serves the streams that other nodes open to this one.
+    pub peer_answerer: manager::peers::PeerAnswerer,
 }
 
 impl ManagerPart {
@@ -102,6 +104,11 @@ impl ManagerPart {
             dispatcher: handle,
             broker,
             answerer: parts.answerer,
+            exchange: manager::peers::Exchange::new(
+                cluster.clone(),
+                parts.node,
+                parts.peer_answerer,
+            ),
         };
         let mut tasks = JoinSet::new();
         tasks.spawn(manager::reconcile::run(
@@ -123,14 +130,7 @@ impl ManagerPart {
         let (data_dir, told) = (parts.data_dir.clone(), parts.conditions.clone());
         tasks.spawn(conditions::keep(store.clone(), data_dir, told, stopped.clone()));
         tasks.spawn(cluster.events().clone().run(store.clone(), stopped.clone()));
-        let (taker, passed_on) = diverted(&parts.tls, manager::ENGINE_PROTOCOL)?;
-        tasks.spawn(until(stopped.clone(), manager::serve_managers(passed_on, managers.clone())));
-        let (called, answers) = diverted(&parts.tls, manager::CALL_PROTOCOL)?;
-        let answers = manager::take_answers(answers, managers.dispatcher.calls().clone());
-        tasks.spawn(until(stopped.clone(), answers));
-        let incoming = pki::accept_stream(listener, &parts.tls)?;
-        let incoming = incoming.divert(store.raft().divert()).divert(taker).divert(called);
-        tasks.spawn(serve(manager::router(managers), incoming, stopped));
+        open_port(&mut tasks, listener, &parts.tls, managers, stopped)?;
         Ok(Self { cluster, store, stop, tasks })
     }
 
@@ -179,6 +179,28 @@ impl ManagerPart {
         let now = SystemClock::new().now();
         manager::sign_for_itself(&self.store().snapshot(), node, csr, now)
     }
+}
+
+/// Starts a task for each protocol of the managers' port.
+fn open_port(
+    tasks: &mut JoinSet<()>,
+    listener: tokio::net::TcpListener,
+    tls: &Arc<NodeTls>,
+    managers: Managers<Replicated, SystemClock>,
+    stopped: watch::Receiver<bool>,
+) -> Result<()> {
+    let (taker, passed_on) = diverted(tls, manager::ENGINE_PROTOCOL)?;
+    tasks.spawn(until(stopped.clone(), manager::serve_managers(passed_on, managers.clone())));
+    let (called, answers) = diverted(tls, manager::CALL_PROTOCOL)?;
+    let answers = manager::take_answers(answers, managers.dispatcher.calls().clone());
+    tasks.spawn(until(stopped.clone(), answers));
+    let (met, streams) = diverted(tls, manager::peers::PROTOCOL)?;
+    tasks.spawn(until(stopped.clone(), managers.exchange.clone().serve(streams)));
+    let incoming = pki::accept_stream(listener, tls)?;
+    let incoming =
+        incoming.divert(managers.store.raft().divert()).divert(taker).divert(called).divert(met);
+    tasks.spawn(serve(manager::router(managers), incoming, stopped));
+    Ok(())
 }
 
 /// Answers on the managers' port until the manager stops.

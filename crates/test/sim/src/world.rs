@@ -239,6 +239,7 @@ impl World {
                 contact: watch::Sender::new(true),
             },
             calls: tokio::sync::mpsc::channel(1).0,
+            images: None,
         })
         .expect("memory does not fail");
         let (stop, stopped) = watch::channel(false);

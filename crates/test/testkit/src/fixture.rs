@@ -341,6 +341,7 @@ fn node(words: &[&str], now: Timestamp) -> Option<Node> {
         meta: Meta::default(),
         spec: NodeSpec { labels: labels("label."), role, availability, ..NodeSpec::default() },
         description: NodeDescription {
+            format_level: types::limits::FORMAT_LEVEL,
             hostname: name.to_owned(),
             platform: Platform { architecture, os: "linux".into(), ..Platform::default() },
             resources,

@@ -44,6 +44,7 @@ mod rolling;
 mod run_command;
 mod scale;
 mod service;
+mod shared_images;
 mod ssh;
 mod standalone;
 mod standalone_networks;

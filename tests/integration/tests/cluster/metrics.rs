@@ -10,7 +10,7 @@ use integration::{
 };
 use serde_json::Value;
 
-const PORT: u16 = 9323;
+pub(crate) const PORT: u16 = 9323;
 const OPEN_METRICS: &str = "application/openmetrics-text;version=1.0.0";
 
 /// Sends a request to a metrics server from within a host, and returns the answer.
@@ -27,11 +27,11 @@ fn ask(from: &Host, to: SocketAddr, request: &str) -> Result<String> {
 }
 
 /// The samples of one scrape.
-struct Scrape(String);
+pub(crate) struct Scrape(String);
 
 impl Scrape {
     /// Of a host, over the wire from another one.
-    fn of(from: &Host, host: &Host) -> Result<Self> {
+    pub(crate) fn of(from: &Host, host: &Host) -> Result<Self> {
         let to = SocketAddr::new(host.address().parse()?, PORT);
         let head = format!("GET /metrics HTTP/1.1\r\nHost: x\r\nAccept: {OPEN_METRICS}\r\n\r\n");
         let answer = ask(from, to, &head)?;
@@ -43,7 +43,7 @@ impl Scrape {
     }
 
     /// The sample of that name that has all these labels.
-    fn value(&self, name: &str, labels: &[(&str, &str)]) -> Option<f64> {
+    pub(crate) fn value(&self, name: &str, labels: &[(&str, &str)]) -> Option<f64> {
         let labels: Vec<String> =
             labels.iter().map(|(key, value)| format!("{key}=\"{value}\"")).collect();
         let line = self.0.lines().find(|line| {

@@ -30,6 +30,8 @@ pub struct Options<R, N, C, D> {
     pub paths: PathLinks,
     /// Managers that ask for a connection; one that nobody takes is left unanswered.
     pub calls: mpsc::Sender<Call>,
+    /// `None`: images come from registries only.
+    pub images: Option<crate::ImageLinks>,
 }
 
 /// A manager wants to ask something of this node's containers.
@@ -39,6 +41,8 @@ pub struct Call {
     pub manager: String,
     /// Said first on that connection.
     pub id: Vec<u8>,
+    /// The connection leads on to another node.
+    pub peer: Option<wire::v1::PeerCall>,
 }
 
 /// Orders of the managers for the node itself, not for its tasks.
@@ -53,6 +57,8 @@ pub struct NodeOrders {
     /// A manager said that this node was removed from the cluster.
     pub removed: bool,
     pub connected: bool,
+    /// Address of the manager that the last session was with.
+    pub leader: String,
     /// The managers have noted that this node is there, and may give it tasks.
     pub ready: bool,
 }

@@ -34,6 +34,16 @@ where
         }
     }
 
+    pub(super) fn welcomed(&mut self, welcome: v1::Welcome) {
+        self.choice.succeeded();
+        self.set_heartbeat(welcome.heartbeat_ms);
+        if let Connection::Up(session) = &self.connection {
+            self.orders.send_modify(|orders| {
+                (orders.connected, orders.leader) = (true, session.address.clone())
+            });
+        }
+    }
+
     pub(super) fn direct(&mut self, directive: v1::Directive) -> Result<(), DbError> {
         self.set_heartbeat(directive.heartbeat_ms);
         let learned = self.choice.learn(directive.managers.clone());
@@ -58,6 +68,7 @@ where
                 managers,
                 removed: false,
                 connected: true,
+                leader: orders.leader.clone(),
                 ready: directive.ready.unwrap_or(true),
             };
             std::mem::replace(orders, new.clone()) != new

@@ -12,6 +12,7 @@ pub(crate) mod layers;
 pub(crate) mod membership;
 pub(crate) mod networks;
 pub(crate) mod registry;
+pub(crate) mod sharing;
 pub(crate) mod space;
 pub(crate) mod system;
 pub(crate) mod volumes;

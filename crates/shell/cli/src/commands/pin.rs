@@ -43,11 +43,17 @@ pub(super) async fn resolve(
     login: Option<&HeaderValue>,
 ) -> Option<String> {
     let name = ImageName::parse(image).ok()?;
-    if name.digest.is_some() || is_loaded(daemon, image).await {
+    if name.digest.is_some() {
+        return None;
+    }
+    let shared =
+        daemon.get::<serde_json::Value>(&format!("/shoal/images/{}/json", escaped(image))).await;
+    let is_built = shared.as_ref().is_ok_and(|shared| shared["Origin"] == "Built");
+    if !is_built && is_loaded(daemon, image).await {
         return None;
     }
     let digest = look_up(daemon, image, login).await;
-    if digest.is_none() {
+    if digest.is_none() && shared.is_err() {
         eprintln!(
             "image {image} could not be accessed on a registry to record\nits digest. Each node \
              will access {image} independently,\npossibly leading to different nodes running \

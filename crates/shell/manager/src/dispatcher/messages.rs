@@ -194,6 +194,24 @@ pub(crate) fn data_files(view: &Snapshot, changes: &DataFileChanges, full: bool)
     filled.finish(|message| &mut message.more)
 }
 
+/// Changes of the shared images since `sent`, which is brought up to date. Older nodes pass the
+/// message over.
+pub(crate) fn images(
+    view: &Snapshot,
+    sent: &mut Option<state::ImageTable>,
+) -> Option<v1::SharedImages> {
+    let epoch = view.cluster().filter(|cluster| cluster.format_level >= limits::PEERS_LEVEL)?.epoch;
+    let known = sent.replace(view.image_table().clone());
+    let mut message = v1::SharedImages { full: known.is_none(), epoch, ..Default::default() };
+    for ((name, id), image) in view.image_table().changes_since(&known.unwrap_or_default()) {
+        match image {
+            Some(image) => message.changed.push(image.into()),
+            None => message.removed.push(v1::ImageKey { name: name.clone(), id: id.clone() }),
+        }
+    }
+    (message.full || !message.changed.is_empty() || !message.removed.is_empty()).then_some(message)
+}
+
 /// An update of the network map, in as many messages as it takes.
 pub(crate) fn network_map(view: &Snapshot, update: NetworkMapUpdate) -> Vec<NetworkMap> {
     let epoch = view.cluster().map_or(0, |cluster| cluster.epoch);

@@ -54,7 +54,7 @@ pub(crate) enum Message {
     },
     Check(paths::Question),
     Call {
-        id: base::Id,
+        call: wire::v1::Call,
         node: NodeId,
         told: oneshot::Sender<Result<(), &'static str>>,
     },
@@ -146,9 +146,20 @@ impl DispatcherHandle {
     /// # Errors
     /// In words: why there is none.
     pub(crate) async fn call(&self, id: base::Id, node: NodeId) -> Result<TlsConn, &'static str> {
+        self.call_for(id, node, None).await
+    }
+
+    /// The same on behalf of another node, if `peer` names one.
+    pub(crate) async fn call_for(
+        &self,
+        id: base::Id,
+        node: NodeId,
+        peer: Option<wire::v1::PeerCall>,
+    ) -> Result<TlsConn, &'static str> {
+        let call = wire::v1::Call { id: wire::bytes_of(id), peer };
         let called = self.calls.expect(id, node)?;
         let (told, answer) = oneshot::channel();
-        let _ = self.inbox.send(Message::Call { id, node, told }).await;
+        let _ = self.inbox.send(Message::Call { call, node, told }).await;
         answer.await.unwrap_or(Err("this manager does not lead any more"))?;
         called.answered().await.ok_or("it did not open a connection to the managers in time")
     }

@@ -24,7 +24,7 @@ use super::report_batch::ReportBatch;
 use super::session::{Inventory, Session};
 use super::silence::Silence;
 use super::{DispatcherHandle, Ends, Message, SubscribedNodes};
-use crate::options::{SUBSCRIPTIONS_MAX, Timing};
+use crate::options::{ATOMS_PER_PROPOSAL_MAX, SUBSCRIPTIONS_MAX, Timing};
 
 /// Sessions with the nodes, and the loop that serves them.
 pub struct Dispatcher<S, C> {
@@ -52,6 +52,8 @@ pub struct Dispatcher<S, C> {
     pub(super) silence: Silence,
     pub(super) questions: Questions,
     pub(super) said: NodeReport,
+    /// Keepers of images may have to change.
+    images_are_due: bool,
     /// When what was gathered is sent and stored.
     flush_at: Option<Millis>,
 }
@@ -90,6 +92,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             silence: Silence::default(),
             questions: Questions::new(),
             said,
+            images_are_due: false,
             flush_at: None,
         };
         (dispatcher, handle)
@@ -169,6 +172,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
 
     /// Looks at everything: the changes before are not known one by one.
     fn look_afresh(&mut self) {
+        self.images_are_due = true;
         self.view = self.store.snapshot();
         let manages = |node: &&std::sync::Arc<types::Node>| node.role == NodeRole::Manager;
         self.managers = self.view.nodes().filter(manages).map(|node| node.id).collect();
@@ -200,8 +204,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             }
             Message::Unsubscribe { id } => self.unsubscribe(id),
             Message::Check(question) => self.ask(question),
-            Message::Call { id, node, told } => {
-                let _ = told.send(self.call(id, node));
+            Message::Call { call, node, told } => {
+                let _ = told.send(self.call(call, node));
             }
         }
     }
@@ -313,6 +317,12 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 
     fn mark_event(&mut self, event: &Event) {
+        if matches!(event, Event::Images | Event::Node(_) | Event::Service(_))
+            && self.view.images().next().is_some()
+        {
+            self.images_are_due = true;
+            self.flush_soon();
+        }
         match event {
             Event::Task { node, .. } => {
                 self.dirty.extend(*node);
@@ -348,7 +358,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 }
             }
             // Few change, and a node that does not have it is told nothing.
-            Event::Data(_) => self.dirty.extend(self.sessions.keys()),
+            Event::Data(_) | Event::Images => self.dirty.extend(self.sessions.keys()),
             Event::Service(_) | Event::Network(_) | Event::Guest(_) => {}
         }
     }
@@ -400,6 +410,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 // The nodes repeat what was lost when their sessions start anew.
                 tracing::warn!(%error, "reports could not be stored, sessions start anew");
                 self.sessions.clear();
+                self.images_are_due = true;
             }
         }
     }
@@ -440,6 +451,11 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let reports = self.gathered.take_reports();
         self.measure(view, reports.as_ref());
         atoms.extend(reports);
+        if std::mem::take(&mut self.images_are_due) {
+            // Their events bring the rest.
+            let changes = dispatch::decide_images(view).into_iter().take(ATOMS_PER_PROPOSAL_MAX);
+            atoms.extend(changes.map(dispatch_atom));
+        }
         if self.gathered.has_reports() {
             self.flush_soon();
         }
@@ -471,14 +487,13 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         reached
     }
 
-    fn call(&self, id: base::Id, node: NodeId) -> Result<(), &'static str> {
+    fn call(&self, call: v1::Call, node: NodeId) -> Result<(), &'static str> {
         let session = self.sessions.get(&node).filter(|session| session.greeted);
         let session = session.ok_or("it has no session with the managers")?;
         if !session.answers_calls {
             return Err("its version of Shoal does not answer other nodes: upgrade it first");
         }
-        let call = Out::Call(v1::Call { id: wire::bytes_of(id) });
-        session.send(call).then_some(()).ok_or("it does not take its messages")
+        session.send(Out::Call(call)).then_some(()).ok_or("it does not take its messages")
     }
 
     fn unsubscribe(&mut self, id: base::Id) {

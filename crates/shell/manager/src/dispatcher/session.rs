@@ -48,6 +48,7 @@ pub(crate) struct Session {
     told: SentAssignments,
     sent_data_files: SentDataFiles,
     told_any: bool,
+    sent_images: Option<state::ImageTable>,
     directive: Option<Directive>,
 }
 
@@ -69,6 +70,7 @@ impl Session {
             told: SentAssignments::default(),
             sent_data_files: SentDataFiles::default(),
             told_any: false,
+            sent_images: None,
             directive: None,
         }
     }
@@ -131,6 +133,11 @@ impl Session {
     ) -> bool {
         if !self.greeted {
             return true;
+        }
+        if let Some(images) = messages::images(view, &mut self.sent_images)
+            && !self.send(Out::Images(images))
+        {
+            return false;
         }
         let directive = messages::directive(view, node);
         if directive.is_some() && directive != self.directive {

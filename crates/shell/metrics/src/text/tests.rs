@@ -32,7 +32,12 @@ fn facts() -> Facts {
     let next = TunnelFacts { generation: 2, works: false, peers: vec![never], ..tunnel.clone() };
     Facts {
         build: BuildFacts { version: "1.2.3", commit: "abc" },
-        member: Some(MemberFacts { cluster: id(1), node: id(2), manager: true }),
+        member: Some(MemberFacts {
+            cluster: id(1),
+            node: id(2),
+            manager: true,
+            image_bytes: (7, 9),
+        }),
         manager: Some(ManagerFacts {
             leader: true,
             nodes: [(NodeState::Ready, 3)].into(),
@@ -72,6 +77,7 @@ fn everything_is_told_in_the_words_of_open_metrics() {
         r#"shoal_build_info{version="1.2.3",commit="abc"} 1"#.into(),
         format!(r#"swarm_node_info{{swarm_id="{cluster}",node_id="{node}"}} 1"#),
         "swarm_node_manager 1".into(),
+        "shoal_image_sent_bytes_total 7".into(),
         "swarm_manager_leader 1".into(),
         r#"swarm_manager_nodes{state="ready"} 3"#.into(),
         r#"swarm_manager_nodes{state="disconnected"} 0"#.into(),

@@ -27,6 +27,7 @@ mod container;
 mod data;
 mod encryption;
 mod fault;
+mod image;
 mod local_network;
 mod network;
 mod network_map;
@@ -69,6 +70,14 @@ pub fn id<T: From<Id>>(bytes: &[u8], field: &str) -> Result<T, Fault> {
 /// Names `field` when there are bytes that are no identity.
 pub fn optional_id<T: From<Id>>(bytes: &[u8], field: &str) -> Result<Option<T>, Fault> {
     if bytes.is_empty() { Ok(None) } else { id(bytes, field).map(Some) }
+}
+
+/// A list of identities.
+///
+/// # Errors
+/// Names `field` when one of them is none.
+pub fn ids<T: From<Id>>(list: &[bytes::Bytes], field: &str) -> Result<Vec<T>, Fault> {
+    list.iter().map(|bytes| id(bytes, field)).collect()
 }
 
 /// A message that must be there.

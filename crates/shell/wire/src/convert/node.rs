@@ -98,6 +98,7 @@ impl From<&NodeDescription> for v1::NodeDescription {
             devices: description.devices.clone(),
             named: names_to_wire(&description.named),
             trust: description.trust.clone(),
+            format_level: description.format_level,
         }
     }
 }
@@ -115,6 +116,7 @@ impl From<v1::NodeDescription> for NodeDescription {
             devices: description.devices,
             named: names_from_wire(description.named),
             trust: description.trust,
+            format_level: description.format_level,
         }
     }
 }

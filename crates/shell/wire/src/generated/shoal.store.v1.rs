@@ -26,7 +26,7 @@ pub struct ChangeSet {
 pub struct Change {
     #[prost(
         oneof = "change::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49"
     )]
     pub change: ::core::option::Option<change::Change>,
 }
@@ -126,6 +126,12 @@ pub mod change {
         /// without connections: it is removed
         #[prost(message, tag = "46")]
         SetGuest(super::super::super::v1::Guest),
+        #[prost(message, tag = "47")]
+        SetImage(super::super::super::v1::SharedImage),
+        #[prost(message, tag = "48")]
+        KeepImage(super::KeepImage),
+        #[prost(message, tag = "49")]
+        RemoveImage(super::super::super::v1::ImageKey),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -234,6 +240,15 @@ pub struct RollBack {
     pub status: ::core::option::Option<super::super::v1::UpdateStatus>,
     #[prost(bool, tag = "4")]
     pub forget: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct KeepImage {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub keepers: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetJobRun {
@@ -417,7 +432,7 @@ pub struct SnapshotHead {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -451,6 +466,8 @@ pub mod snapshot_record {
         Data(super::super::super::v1::DataFile),
         #[prost(message, tag = "13")]
         Guest(super::super::super::v1::Guest),
+        #[prost(message, tag = "14")]
+        Image(super::super::super::v1::SharedImage),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

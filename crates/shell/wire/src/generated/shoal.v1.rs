@@ -855,6 +855,9 @@ pub struct NodeDescription {
     /// digest of the authorities that it trusts
     #[prost(string, tag = "10")]
     pub trust: ::prost::alloc::string::String,
+    /// of its program; zero before level 3
+    #[prost(uint32, tag = "11")]
+    pub format_level: u32,
 }
 /// Where a node's data path ends, and what it must not collide with.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1104,6 +1107,32 @@ pub struct Error {
     pub message: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub hint: ::prost::alloc::string::String,
+}
+/// An image that was built or loaded on a node, under one of its names.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SharedImage {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    /// otherwise loaded
+    #[prost(bool, tag = "3")]
+    pub built: bool,
+    #[prost(string, tag = "4")]
+    pub architecture: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "6")]
+    pub current: bool,
+    #[prost(bytes = "bytes", repeated, tag = "7")]
+    pub keepers: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageKey {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -4309,6 +4338,9 @@ pub struct BadPath {
 pub struct Call {
     #[prost(bytes = "bytes", tag = "1")]
     pub id: ::prost::bytes::Bytes,
+    /// The connection leads on to another node instead. For nodes of level 3.
+    #[prost(message, optional, tag = "2")]
+    pub peer: ::core::option::Option<PeerCall>,
 }
 /// Look at one network: the answer has the same id.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4382,7 +4414,7 @@ pub struct TaskReport {
 pub struct ManagerMessage {
     #[prost(
         oneof = "manager_message::Message",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
     )]
     pub message: ::core::option::Option<manager_message::Message>,
 }
@@ -4412,6 +4444,8 @@ pub mod manager_message {
         DataFiles(super::DataFiles),
         #[prost(message, tag = "11")]
         Call(super::Call),
+        #[prost(message, tag = "12")]
+        Images(super::SharedImages),
     }
 }
 /// Secrets and configs of the node's tasks, before the tasks that need them. A node keeps them in
@@ -4585,6 +4619,77 @@ pub struct LogsPublish {
     pub warning: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
     pub done: bool,
+}
+/// Records of images, before the tasks that need them: all at the start of a session, then changes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SharedImages {
+    #[prost(bool, tag = "1")]
+    pub full: bool,
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub changed: ::prost::alloc::vec::Vec<SharedImage>,
+    #[prost(message, repeated, tag = "4")]
+    pub removed: ::prost::alloc::vec::Vec<ImageKey>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageReport {
+    #[prost(oneof = "image_report::Report", tags = "1, 2, 3, 4")]
+    pub report: ::core::option::Option<image_report::Report>,
+}
+/// Nested message and enum types in `ImageReport`.
+pub mod image_report {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Report {
+        #[prost(message, tag = "1")]
+        Named(super::SharedImage),
+        /// named before the node joined: a name of the cluster stays
+        #[prost(message, tag = "2")]
+        Offered(super::SharedImage),
+        #[prost(message, tag = "3")]
+        Withdrawn(super::ImageKey),
+        /// as in `PeerRequest`
+        #[prost(string, tag = "4")]
+        Fetched(::prost::alloc::string::String),
+    }
+}
+/// First message on a connection of the protocol `shoal-peer`: the node that it should lead to.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerRequest {
+    /// any node that has it: the ID of a shared image, or a whole reference
+    #[prost(string, tag = "1")]
+    pub image: ::prost::alloc::string::String,
+    /// nodes that have failed to send it
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub avoid: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// only the answer is wanted
+    #[prost(bool, tag = "3")]
+    pub probe: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerReply {
+    /// the one that was chosen; empty: none
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    /// why the connection ends here
+    #[prost(string, tag = "2")]
+    pub problem: ::prost::alloc::string::String,
+    /// asking again may help
+    #[prost(bool, tag = "3")]
+    pub again: bool,
+    /// set if the manager relays: the node's address, for a direct connection
+    #[prost(string, tag = "4")]
+    pub host: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerCall {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub from: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub image: ::prost::alloc::string::String,
+    /// the caller expects a port for a direct connection
+    #[prost(bool, tag = "3")]
+    pub relayed: bool,
 }
 /// Generated client implementations.
 pub mod dispatcher_client {
@@ -4816,6 +4921,28 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "SetGuest"));
             self.inner.unary(req, path, codec).await
         }
+        /// Tells the leader what has become of an image on the calling node.
+        pub async fn report_image(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ImageReport>,
+        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/ReportImage",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "ReportImage"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Lines of a log subscription, pushed by a node.
         pub async fn publish_logs(
             &mut self,
@@ -4893,6 +5020,11 @@ pub mod dispatcher_server {
             &self,
             request: tonic::Request<super::Guest>,
         ) -> std::result::Result<tonic::Response<super::Guest>, tonic::Status>;
+        /// Tells the leader what has become of an image on the calling node.
+        async fn report_image(
+            &self,
+            request: tonic::Request<super::ImageReport>,
+        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
         /// Lines of a log subscription, pushed by a node.
         async fn publish_logs(
             &self,
@@ -5229,6 +5361,49 @@ pub mod dispatcher_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetGuestSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Dispatcher/ReportImage" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportImageSvc<T: Dispatcher>(pub Arc<T>);
+                    impl<T: Dispatcher> tonic::server::UnaryService<super::ImageReport>
+                    for ReportImageSvc<T> {
+                        type Response = super::Empty;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ImageReport>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Dispatcher>::report_image(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportImageSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -79,6 +79,9 @@ pub fn encode_snapshot<E>(
     for guest in view.guests() {
         records = put(Record::Guest((&**guest).into()))?;
     }
+    for image in view.images() {
+        records = put(Record::Image((&**image).into()))?;
+    }
     for (service, slot, tally) in view.tallies() {
         records = put(Record::Tally(tally_to_wire(service, slot, Some(tally))))?;
     }
@@ -136,6 +139,7 @@ fn restore_record(restore: &mut Restore, record: Record) -> Result<(), StoredErr
         }
         Record::Task(f) => restore.task(needed(f.task, "task")?),
         Record::Guest(guest) => restore.guest(guest.try_into()?),
+        Record::Image(image) => restore.image(image.try_into()?),
         Record::Tally(f) => {
             let (service, slot, tally) = tally_from_wire(f)?;
             restore.tally(service, slot, tally.ok_or(StoredError::Unknown)?);

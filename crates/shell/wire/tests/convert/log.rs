@@ -83,6 +83,9 @@ fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
         Change::SetEndpoint { service, endpoint: Some(endpoint) },
         Change::SetEndpoint { service, endpoint: None },
         Change::AttachTasks(vec![(task, given)]),
+        Change::SetImage(Box::new(image())),
+        Change::KeepImage { key: image().key(), keepers: image().keepers },
+        Change::RemoveImage(image().key()),
         Change::SetGuest(Box::new(types::Guest {
             id: task,
             node: types::NodeId::MAX,
@@ -251,4 +254,16 @@ fn what_this_version_does_not_know_is_not_skipped() {
     assert!(decode_proposal(&known.encode_to_vec()).is_ok());
     let odd = decode_proposal(&form::Proposal { atoms, ..known }.encode_to_vec());
     assert!(matches!(odd, Err(StoredError::Invalid(_))), "{odd:?}");
+}
+
+pub(super) fn image() -> types::SharedImage {
+    types::SharedImage {
+        name: "docker.io/my/app:latest".into(),
+        id: format!("sha256:{}", "ab".repeat(32)),
+        origin: types::ImageOrigin::Built,
+        architecture: "amd64".into(),
+        node: types::NodeId::MAX,
+        is_current: true,
+        keepers: vec![types::NodeId::MAX, types::NodeId::MIN],
+    }
 }

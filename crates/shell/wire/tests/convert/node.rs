@@ -30,6 +30,7 @@ fn a_node_comes_back_as_it_was() {
             named: [("gpu".to_owned(), vec!["a".to_owned()])].into(),
             images: vec!["a:1".into()],
             trust: "t".into(),
+            format_level: 3,
             ..NodeDescription::default()
         },
         status: NodeStatus {

@@ -88,6 +88,7 @@ fn state() -> Snapshot {
     }
     start(&mut view);
     apply(&mut view, Author::Allocator, Change::SetGuest(Box::new(guest())));
+    apply(&mut view, Author::Api, Change::SetImage(Box::new(log::image())));
     view
 }
 

@@ -15,8 +15,8 @@ use ports::runtime::{ImageRecord, PullItem, RegistryAuth, Runtime, RuntimeError}
 use serde_json::{Value, json};
 use types::{ErrorCode, Fault, ImageName};
 
-use super::fault;
 use super::space::{self, Layers};
+use super::{fault, sharing};
 use keeper::Keeper;
 use membership::Node;
 
@@ -280,6 +280,16 @@ pub(crate) async fn pull(keeper: Keeper, request: ApiRequest) -> Answer {
         id: name.tag.clone().or(name.digest.clone()).unwrap_or_default(),
         ..Progress::status(format!("Pulling from {}", name.path))
     };
+    let (node, names) = (Arc::clone(node), [reference]);
+    let items = items.then(move |item| {
+        let (node, names) = (Arc::clone(&node), names.clone());
+        async move {
+            if let Ok(PullItem::Done(_)) = item {
+                sharing::announce(&node, &names, None).await;
+            }
+            item
+        }
+    });
     let lines = items.flat_map(move |item| {
         futures::stream::iter(match item {
             Ok(PullItem::Progress(step)) if step.id == "manifest" => Vec::new(),
@@ -331,20 +341,24 @@ pub(crate) async fn load(keeper: Keeper, request: ApiRequest) -> Answer {
     });
     let chunks = tokio_stream::wrappers::ReceiverStream::new(rx);
     let items = node.runtime.load_image(Box::pin(chunks));
-    let lines = items.flat_map(move |item| {
-        futures::stream::iter(match item {
-            Ok(PullItem::Progress(_)) if quiet => Vec::new(),
-            Ok(PullItem::Progress(step)) => {
-                vec![Progress::of(step.id, step.status, step.current, step.total)]
-            }
-            Ok(PullItem::Done(record)) => {
-                emit_of(&keeper, "load", &record, &record.id);
-                loaded(&record)
-            }
-            Err(error) => vec![Progress::failed(fault(&error).to_string())],
-        })
+    let lines = items.then(move |item| {
+        let keeper = keeper.clone();
+        async move {
+            futures::stream::iter(match item {
+                Ok(PullItem::Progress(_)) if quiet => Vec::new(),
+                Ok(PullItem::Progress(step)) => {
+                    vec![Progress::of(step.id, step.status, step.current, step.total)]
+                }
+                Ok(PullItem::Done(record)) => {
+                    emit_of(&keeper, "load", &record, &record.id);
+                    let warning = sharing::loaded(keeper.node(), &record).await;
+                    warning.into_iter().chain(loaded(&record)).collect()
+                }
+                Err(error) => vec![Progress::failed(fault(&error).to_string())],
+            })
+        }
     });
-    Ok(engine::lines(lines))
+    Ok(engine::lines(lines.flatten()))
 }
 
 /// One line for each name of an image.
@@ -391,6 +405,7 @@ pub(crate) async fn tag(keeper: Keeper, request: ApiRequest) -> Answer {
     let whole_name = read_name(&name)?.to_string();
     node.runtime.tag_image(&request.parameter, &name).await.map_err(|error| fault(&error))?;
     emit_of(&keeper, "tag", &image, &whole_name);
+    sharing::announce(node, &[whole_name], node.origin_of_image(&image)).await;
     let mut response = engine::empty();
     *response.status_mut() = http::StatusCode::CREATED;
     Ok(response)
@@ -408,7 +423,10 @@ fn removed(lines: &[String]) -> Vec<Value> {
 pub(crate) async fn remove(keeper: Keeper, request: ApiRequest) -> Answer {
     let node = keeper.node();
     check_platform(node, &request)?;
-    let image = find(node, &request.parameter).await?;
+    let image = match find(node, &request.parameter).await {
+        Ok(image) => image,
+        Err(missing) => return sharing::remove_elsewhere(node, &request.parameter, missing).await,
+    };
     let force = request.query.flag("force");
     let lines = node.runtime.remove_image(&request.parameter, force).await;
     let lines = lines.map_err(|error| match error {
@@ -422,6 +440,10 @@ pub(crate) async fn remove(keeper: Keeper, request: ApiRequest) -> Answer {
     if lines.iter().any(|line| line.starts_with("Deleted: ")) {
         emit(&keeper, "delete", &image.id, &image.id);
     }
+    let mut names = sharing::untagged(&lines);
+    // An older image of the name says nothing about the one that the cluster has now.
+    names.retain(|name| node.shared_image(name).is_none_or(|record| record.id == image.id));
+    sharing::announce(node, &names, None).await;
     Ok(engine::json(&removed(&lines)))
 }
 
@@ -436,9 +458,14 @@ pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
             && (filters.values("label!").is_empty() || !filters.labels("label!", &image.labels))
             && until.is_none_or(|until| image.created * 1_000 < until.0)
     });
+    let spares = node.spare_images();
+    images.retain(|image| spares.iter().all(|spare| spare.id != image.id));
     let among: Vec<String> = images.into_iter().map(|image| image.id).collect();
     let pruned = node.runtime.prune_images(&among, !only_dangling).await;
     let (lines, bytes) = pruned.map_err(|error| fault(&error))?;
+    let mut names = sharing::untagged(&lines);
+    names.retain(|name| node.has_named_image(name));
+    sharing::announce(node, &names, None).await;
     let report = json!({ "ImagesDeleted": removed(&lines), "SpaceReclaimed": bytes });
     let ids = lines.iter().filter_map(|line| line.strip_prefix("Deleted: "));
     let ids: Vec<String> = ids.map(str::to_owned).collect();
@@ -449,6 +476,9 @@ pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
 
 pub(crate) async fn distribution(node: Arc<Node>, request: ApiRequest) -> Answer {
     let name = read_name(&request.parameter)?;
+    if let Some(built) = sharing::distribution(&node, &request.parameter) {
+        return Ok(engine::json(&built));
+    }
     let found = node.runtime.look_up(&name.to_string(), login(&request)).await;
     let found = found.map_err(|error| fault(&error))?;
     let platform = |(architecture, os): (String, String)| {

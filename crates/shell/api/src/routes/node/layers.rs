@@ -11,10 +11,10 @@ use http_body_util::BodyExt;
 use keeper::{Keeper, find};
 use runtime::{ContainerFacts, NewImage};
 use serde_json::{Value, json};
-use types::Fault;
+use types::{Fault, ImageOrigin};
 
 use super::inside::bare_fault;
-use super::{about, fault, finish, images};
+use super::{about, fault, finish, images, sharing};
 
 pub(crate) async fn changes(keeper: Keeper, request: ApiRequest) -> Answer {
     let facts = find(keeper.node(), &request.parameter)?;
@@ -59,7 +59,9 @@ pub(crate) async fn commit(keeper: Keeper, mut request: ApiRequest) -> Answer {
             // Somebody may have stopped it meanwhile.
             let _ = keeper.unpause(&container).await;
         }
-        made.map(|image| image.id).map_err(bare_fault)
+        let image = made.map_err(bare_fault)?;
+        sharing::announce(keeper.node(), reference.as_slice(), Some(ImageOrigin::Built)).await;
+        Ok(image.id)
     });
     Ok(engine::created(&json!({ "Id": committed.await? })))
 }
@@ -85,6 +87,7 @@ pub(super) async fn import(keeper: Keeper, request: ApiRequest) -> Answer {
     let image = runtime.import_image(archive, image).await.map_err(bare_fault)?;
     image.references.iter().for_each(|name| images::emit_of(&keeper, "tag", &image, name));
     images::emit_of(&keeper, "import", &image, &image.id);
+    sharing::announce(keeper.node(), &image.references, Some(ImageOrigin::Built)).await;
     Ok(engine::lines(futures::stream::iter([Progress::status(image.id)])))
 }
 

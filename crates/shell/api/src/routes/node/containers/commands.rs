@@ -41,6 +41,7 @@ pub(crate) async fn create(keeper: Keeper, mut request: ApiRequest) -> Answer {
     let name = request.query.get("name").to_owned();
     about(&request, &name);
     let wanted = CreateRequest::parse(request.document().await?)?;
+    keeper.node().provide_image(&wanted.config.image).await?;
     check_platform(keeper.node(), &wanted.config.image, request.query.get("platform")).await?;
     let (id, warnings) = finish(async move { keeper.create(&name, wanted).await }).await?;
     about(&request, &id);

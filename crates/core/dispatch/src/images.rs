@@ -1,0 +1,213 @@
+//! Shared images: the nodes that keep them, and the node that sends one to another.
+//!
+//! Owns: both choices, and the end of records that nothing needs. Does not know: layers or streams.
+//! Invariant: the node that built an image sends it only while no other can, or is about to.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use base::Millis;
+use state::{Change, Snapshot};
+use types::limits::IMAGE_KEEPERS;
+use types::{ImageName, Node, NodeId, SharedImage};
+
+/// Transfers of one image that a node serves at a time; the next one gets a new holder instead.
+const SENDS_MAX: usize = 2;
+/// A node's description names a fetched image long before this.
+const FETCHED_MEMORY: Millis = Millis::from_secs(60);
+
+/// Gives each record its keepers, and removes those that neither a name nor a service needs.
+#[must_use]
+pub fn decide_images(view: &Snapshot) -> Vec<Change> {
+    let pinned = std::cell::LazyCell::new(|| pinned_digests(view));
+    let mut kept: BTreeMap<NodeId, BTreeSet<&str>> = BTreeMap::new();
+    for image in view.images() {
+        image.keepers.iter().for_each(|node| _ = kept.entry(*node).or_default().insert(&image.id));
+    }
+    let mut changes = Vec::new();
+    for image in view.images() {
+        if !image.is_current && !pinned.contains(&image.id) {
+            changes.push(Change::RemoveImage(image.key()));
+            continue;
+        }
+        let mut keepers = image.keepers.clone();
+        keepers.retain(|id| view.node(*id).is_some_and(|node| !node.is_lost()));
+        while keepers.len() < IMAGE_KEEPERS {
+            let free = view.nodes().filter(|node| node.is_peer() && !keepers.contains(&node.id));
+            let Some(node) = free.min_by_key(|node| keeper_rank(image, node, kept.get(&node.id)))
+            else {
+                break;
+            };
+            keepers.push(node.id);
+            kept.entry(node.id).or_default().insert(&image.id);
+        }
+        if keepers != image.keepers {
+            changes.push(Change::KeepImage { key: image.key(), keepers });
+        }
+    }
+    changes
+}
+
+/// Digests that services run, or would after a rollback.
+fn pinned_digests(view: &Snapshot) -> BTreeSet<String> {
+    let specs = view.services().flat_map(|service| service.previous.iter().chain([&service.spec]));
+    specs.filter_map(|spec| ImageName::parse(&spec.task.container.image).ok()?.digest).collect()
+}
+
+fn keeper_rank(
+    image: &SharedImage,
+    node: &Node,
+    kept: Option<&BTreeSet<&str>>,
+) -> (bool, bool, usize) {
+    let has_it = describes(node, &image.id) || kept.is_some_and(|kept| kept.contains(&*image.id));
+    let may_run = node.takes_tasks() && image.runs_on(&node.description.platform.architecture);
+    (!has_it, !may_run, kept.map_or(0, BTreeSet::len))
+}
+
+fn describes(node: &Node, image: &str) -> bool {
+    node.description.images.binary_search_by(|known| known.as_str().cmp(image)).is_ok()
+}
+
+/// `true` if the node may have the image. One of a registry may have needed a login, and so goes
+/// only to nodes with a task of it.
+#[must_use]
+pub fn may_fetch(view: &Snapshot, node: NodeId, image: &str) -> bool {
+    let tasks = view.tasks_on_node(node).filter(|task| task.is_active());
+    let mut names = tasks.filter_map(|task| {
+        ImageName::parse(&view.revision(task.service, task.revision)?.spec.container.image).ok()
+    });
+    view.images().any(|shared| shared.id == image) || names.any(|name| name.to_string() == image)
+}
+
+/// The node to fetch an image from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ImageSource {
+    Node(NodeId),
+    /// Ask again when a transfer has ended.
+    Busy,
+    None,
+}
+
+/// The leader's memory of transfers. Images are IDs of shared ones, or whole references.
+#[derive(Debug, Default)]
+pub struct Transfers {
+    /// Image, sender and receiver.
+    running: Vec<(String, NodeId, NodeId)>,
+    fetched: BTreeMap<(String, NodeId), Millis>,
+}
+
+impl Transfers {
+    /// Chooses among the nodes for which `is_usable` holds.
+    #[must_use]
+    pub fn choose(
+        &self,
+        view: &Snapshot,
+        image: &str,
+        is_usable: impl Fn(NodeId) -> bool,
+    ) -> ImageSource {
+        let records: Vec<_> = view.images().filter(|shared| shared.id == image).collect();
+        let is_origin = |node: &&Arc<Node>| records.iter().any(|shared| shared.node == node.id);
+        let usable = || view.nodes().filter(|node| node.is_peer() && is_usable(node.id));
+        let running = || self.running.iter().filter(|(of, _, to)| of == image && is_usable(*to));
+        let has_it = |node: &&Arc<Node>| {
+            describes(node, image) || self.fetched.contains_key(&(image.to_owned(), node.id))
+        };
+        let load =
+            |node: &Arc<Node>| (running().filter(|(_, from, _)| *from == node.id).count(), node.id);
+        match usable().filter(|node| !is_origin(node)).filter(has_it).map(load).min() {
+            Some((sends, node)) if sends < SENDS_MAX => ImageSource::Node(node),
+            _ if running().next().is_some() => ImageSource::Busy,
+            _ => {
+                // A keeper may have it without having said so to this leader.
+                let keeps = |node: &&Arc<Node>| {
+                    records.iter().any(|shared| shared.keepers.contains(&node.id))
+                };
+                let last = usable().find(is_origin).or_else(|| usable().find(keeps));
+                last.map_or(ImageSource::None, |node| ImageSource::Node(node.id))
+            }
+        }
+    }
+
+    pub fn begin(&mut self, image: &str, from: NodeId, to: NodeId) {
+        self.running.push((image.to_owned(), from, to));
+    }
+
+    pub fn end(&mut self, image: &str, from: NodeId, to: NodeId) {
+        self.running.retain(|known| (&*known.0, known.1, known.2) != (image, from, to));
+    }
+
+    pub fn fetched(&mut self, image: String, node: NodeId, now: Millis) {
+        self.fetched.retain(|_, at| at.0 + FETCHED_MEMORY.0 > now.0);
+        self.fetched.insert((image, node), now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use state::Author;
+    use testkit::{apply, fixture, node_id};
+
+    use super::*;
+
+    fn id() -> String {
+        format!("sha256:{}", "ab".repeat(32))
+    }
+
+    /// Nodes a to d and these lines, with an image that a has built.
+    fn built(lines: &str, is_current: bool) -> Snapshot {
+        let mut view = fixture(&format!("node b ready\nnode c ready\nnode d ready\n{lines}")).view;
+        let image = SharedImage {
+            name: "docker.io/my/app:1".into(),
+            id: id(),
+            origin: types::ImageOrigin::Built,
+            architecture: "amd64".into(),
+            node: node_id("a"),
+            is_current,
+            keepers: vec![node_id("a")],
+        };
+        apply(&mut view, Author::Api, Change::SetImage(Box::new(image)));
+        decide_images(&view)
+            .into_iter()
+            .for_each(|change| apply(&mut view, Author::Dispatch, change));
+        assert_eq!(decide_images(&view), []);
+        view
+    }
+
+    #[test]
+    fn a_keeper_that_is_lost_is_replaced() {
+        for (state, stays) in [("ready", true), ("down", false)] {
+            let view = built(&format!("node a {state}"), true);
+            let keepers = &view.images().next().unwrap().keepers;
+            assert_eq!((keepers.len(), keepers.contains(&node_id("a"))), (2, stays));
+        }
+    }
+
+    #[test]
+    fn a_record_without_its_name_stays_only_while_it_is_pinned() {
+        assert_eq!(built("service web replicas=1 image=my/app:1", false).images().count(), 0);
+        assert_eq!(
+            built(&format!("service web replicas=1 image=my/app@{}", id()), false).images().count(),
+            1
+        );
+    }
+
+    #[test]
+    fn a_pulled_image_goes_only_to_nodes_with_its_task() {
+        let view = built("service web replicas=1 image=own/private\ntask web.1 @b assigned", true);
+        let may = |node| may_fetch(&view, node_id(node), "docker.io/own/private:latest");
+        assert!(may("b") && !may("c") && may_fetch(&view, node_id("c"), &id()));
+    }
+
+    #[test]
+    fn the_builder_sends_again_only_when_nobody_else_can() {
+        let (view, mut transfers) = (built("node a ready", true), Transfers::default());
+        let [a, b] = ["a", "b"].map(node_id);
+        assert_eq!(transfers.choose(&view, &id(), |_| true), ImageSource::Node(a));
+        transfers.begin(&id(), a, b);
+        assert_eq!(transfers.choose(&view, &id(), |_| true), ImageSource::Busy);
+        transfers.fetched(id(), b, Millis::ZERO);
+        transfers.end(&id(), a, b);
+        assert_eq!(transfers.choose(&view, &id(), |_| true), ImageSource::Node(b));
+        assert_eq!(transfers.choose(&view, &id(), |node| node != b), ImageSource::Node(a));
+    }
+}

@@ -1,0 +1,57 @@
+//! An image that was built or loaded on a node, under one of its names.
+//!
+//! Owns: the record, and the references that mean it. Does not know: layers, or how they travel.
+//! Invariant: a name has at most one current record.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{ImageName, NodeId, Platform};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ImageOrigin {
+    /// By a build, a commit or an import: the name counts before any registry's.
+    Built,
+    /// From an archive: the name counts where no registry has it.
+    Loaded,
+}
+
+/// Whole name with its tag, and the image's ID.
+pub type ImageKey = (String, String);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SharedImage {
+    /// Whole, with its tag.
+    pub name: String,
+    /// Digest of the configuration. Services pin it: there is no manifest without a registry.
+    pub id: String,
+    pub origin: ImageOrigin,
+    pub architecture: String,
+    /// The node that built or loaded it.
+    pub node: NodeId,
+    /// `false`: the name has gone or moved on, and the record stays for services that pin it.
+    pub is_current: bool,
+    /// Nodes that keep a copy, with or without a task.
+    pub keepers: Vec<NodeId>,
+}
+
+impl SharedImage {
+    #[must_use]
+    pub fn key(&self) -> ImageKey {
+        (self.name.clone(), self.id.clone())
+    }
+
+    /// `true` if the reference pins this image, or is its current name.
+    #[must_use]
+    pub fn is_meant_by(&self, reference: &ImageName) -> bool {
+        match &reference.digest {
+            Some(digest) => *digest == self.id,
+            None => self.is_current && reference.to_string() == self.name,
+        }
+    }
+
+    #[must_use]
+    pub fn runs_on(&self, architecture: &str) -> bool {
+        Platform::normal_architecture(architecture)
+            == Platform::normal_architecture(&self.architecture)
+    }
+}

@@ -1,0 +1,79 @@
+//! Images of the cluster, as far as a node is told of them.
+//!
+//! Owns: the node's copy of their table. Does not know: how an image is fetched.
+//! Invariant: the table is at least as new as the node's assignments.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use ports::runtime::{PullItem, RegistryAuth, Runtime, RuntimeError};
+use tokio::sync::watch;
+use types::{ImageKey, ImageName, SharedImage};
+use wire::v1;
+
+/// Makes a task's reference mean the right image on this node: from the registry or from a peer.
+pub type ImageProvider = Arc<
+    dyn Fn(String, Option<RegistryAuth>) -> BoxFuture<'static, Result<(), RuntimeError>>
+        + Send
+        + Sync,
+>;
+
+/// The way between an agent and the part of its node that shares images.
+pub struct ImageLinks {
+    /// `None` until a manager has sent it.
+    pub table: watch::Sender<Option<SharedImages>>,
+    pub provider: ImageProvider,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct SharedImages {
+    pub epoch: u64,
+    pub records: BTreeMap<ImageKey, SharedImage>,
+}
+
+impl SharedImages {
+    #[must_use]
+    pub fn meant_by(&self, reference: &ImageName) -> Option<&SharedImage> {
+        let repository = reference.repository();
+        let later =
+            self.records.range((repository.clone(), String::new())..).map(|(_, image)| image);
+        later
+            .take_while(|image| image.name.starts_with(&repository))
+            .find(|image| image.is_meant_by(reference))
+    }
+}
+
+pub(crate) fn take(links: Option<&ImageLinks>, message: v1::SharedImages) {
+    let Some(links) = links else { return };
+    links.table.send_modify(|table| {
+        let table = table.get_or_insert_default();
+        if message.full {
+            *table = SharedImages { epoch: message.epoch, records: BTreeMap::new() };
+        }
+        for key in message.removed {
+            table.records.remove(&(key.name, key.id));
+        }
+        let changed = message.changed.into_iter().flat_map(SharedImage::try_from);
+        table.records.extend(changed.map(|image| (image.key(), image)));
+    });
+}
+
+/// Pulls an image from its registry.
+///
+/// # Errors
+/// The registry's, or the disk's.
+pub async fn pull(
+    runtime: &impl Runtime,
+    reference: &str,
+    login: Option<RegistryAuth>,
+) -> Result<(), RuntimeError> {
+    let mut pull = runtime.pull_image(reference, login);
+    while let Some(item) = pull.next().await {
+        if let PullItem::Done(_) = item? {
+            return Ok(());
+        }
+    }
+    Err(RuntimeError::ImageMissing { reference: reference.to_owned(), detail: String::new() })
+}

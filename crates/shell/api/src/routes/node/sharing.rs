@@ -1,0 +1,74 @@
+//! The cluster's part in commands about this node's images.
+//!
+//! Owns: which command gives a name to the cluster or takes it away. Does not know: copies.
+//! Invariant: a command that has worked on this node does not fail for want of a leader.
+
+use std::sync::Arc;
+
+use engine::object::{Descriptor, Distribution, Progress, familiar};
+use engine::{Answer, ApiRequest};
+use membership::Node;
+use ports::runtime::ImageRecord;
+use serde_json::json;
+use types::{ErrorCode, Fault, ImageOrigin};
+
+/// Shares the names, or without an origin withdraws them. Returns a warning for the client.
+pub(super) async fn announce(
+    node: &Node,
+    names: &[String],
+    origin: Option<ImageOrigin>,
+) -> Option<Progress> {
+    let mut warning = None;
+    for name in names {
+        let announced = match origin {
+            Some(origin) => node.share_image(name, origin).await,
+            None => node.withdraw_image(name).await,
+        };
+        if let Err(fault) = announced {
+            tracing::warn!(image = name, %fault, "the name is not announced yet");
+            warning = Some(Progress::status(format!("WARNING: {}: {fault}", familiar(name))));
+        }
+    }
+    warning
+}
+
+/// Shares the names of a loaded image. Its record also lists those that it had before.
+pub(super) async fn loaded(node: &Node, image: &ImageRecord) -> Option<Progress> {
+    let is_pulled = node.origin_of_image(image).is_none();
+    announce(node, &image.references, (!is_pulled).then_some(ImageOrigin::Loaded)).await
+}
+
+/// Whole names of the `Untagged:` lines of a removal.
+pub(super) fn untagged(lines: &[String]) -> Vec<String> {
+    let names = lines.iter().filter_map(|line| line.strip_prefix("Untagged: "));
+    names.filter_map(|name| types::ImageName::parse(name).ok()?.tagged()).collect()
+}
+
+/// Removes a name of the cluster that this node does not have: its own node may be gone.
+pub(super) async fn remove_elsewhere(node: &Node, name: &str, missing: Fault) -> Answer {
+    let record = node.shared_image(name).filter(|record| record.is_current).ok_or(missing)?;
+    node.withdraw_image(&record.name).await?;
+    Ok(engine::json(&json!([{ "Untagged": familiar(&record.name) }])))
+}
+
+/// The answer in place of a registry's for a built image, so that clients pin it. A loaded one is
+/// not pinned: nodes of other platforms or older releases may have loaded their own.
+pub(super) fn distribution(node: &Node, name: &str) -> Option<Distribution> {
+    let record = node.shared_image(name).filter(|record| record.origin == ImageOrigin::Built)?;
+    let platform =
+        [("architecture".to_owned(), record.architecture), ("os".to_owned(), "linux".to_owned())];
+    let media_type = "application/vnd.oci.image.config.v1+json".to_owned();
+    Some(Distribution {
+        descriptor: Descriptor { media_type, digest: record.id, size: 0 },
+        platforms: vec![platform.into()],
+    })
+}
+
+/// The cluster's record of a name.
+pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let name = &request.parameter;
+    let missing = || Fault::new(ErrorCode::NotFound, format!("no node has built or loaded {name}"));
+    let record = node.shared_image(name).ok_or_else(missing)?;
+    let keepers: Vec<String> = record.keepers.iter().map(ToString::to_string).collect();
+    Ok(engine::json(&json!({ "Id": record.id, "Origin": record.origin, "Keepers": keepers })))
+}

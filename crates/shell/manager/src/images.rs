@@ -1,0 +1,124 @@
+//! Reports of nodes about images, and the turns of those that fetch one.
+//!
+//! Owns: storing names, and the wait for a free sender. Does not know: how a sender is chosen.
+//! Invariant: a transfer counts for as long as its [`Transfer`] lives.
+
+use std::time::Duration;
+
+use dispatch::{ImageSource, Transfers, may_fetch};
+use ports::{Clock, Store};
+use state::{Author, Change, ChangeSet, Proposal, Snapshot};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+use types::{ErrorCode, Fault, ImageOrigin, NodeId, SharedImage, limits};
+use wire::v1::image_report::Report;
+use wire::v1::{ImageReport, PeerReply, PeerRequest};
+
+use crate::fault_of_proposal;
+use crate::peers::{Exchange, refusal};
+
+/// After this a node that waits for a sender is told to ask again.
+const TURN_WAIT: Duration = Duration::from_secs(5);
+
+/// One image on its way.
+pub(crate) struct Transfer {
+    transfers: watch::Sender<Transfers>,
+    image: String,
+    pub from: NodeId,
+    to: NodeId,
+}
+
+impl Drop for Transfer {
+    fn drop(&mut self) {
+        self.transfers.send_modify(|transfers| transfers.end(&self.image, self.from, self.to));
+    }
+}
+
+impl Exchange {
+    pub(crate) async fn take_report(&self, node: NodeId, report: ImageReport) -> Result<(), Fault> {
+        let store = &self.api.store;
+        store.read_barrier().await.map_err(|error| fault_of_proposal(&error))?;
+        let view = store.snapshot();
+        if view.format_level() < limits::PEERS_LEVEL {
+            let message = "images reach other nodes once all managers are upgraded";
+            return Err(Fault::new(ErrorCode::FailedPrecondition, message));
+        }
+        let record = match report.report.ok_or_else(|| Fault::invalid("report", "is missing"))? {
+            Report::Offered(image) if view.image_named(&image.name).is_some() => None,
+            Report::Named(image) | Report::Offered(image) => named(&view, node, image.try_into()?),
+            Report::Withdrawn(key) => {
+                let known = view.image_named(&key.name).filter(|known| known.id == key.id);
+                known.map(|known| SharedImage { is_current: false, ..(**known).clone() })
+            }
+            Report::Fetched(image) => {
+                if may_fetch(&view, node, &image) {
+                    let now = self.api.clock.monotonic();
+                    self.transfers.send_modify(|transfers| transfers.fetched(image, node, now));
+                }
+                None
+            }
+        };
+        let Some(record) = record else { return Ok(()) };
+        let atom = ChangeSet::one(Author::Api, Change::SetImage(Box::new(record)));
+        let applied = store.propose(Proposal::new(self.api.now(), vec![atom])).await;
+        let results = applied.map_err(|error| fault_of_proposal(&error))?.results;
+        results.into_iter().try_for_each(|result| result.map_err(|refusal| refusal.to_fault()))
+    }
+
+    /// Waits for a node that is free to send the image; the error is the answer to the request.
+    pub(crate) async fn begin_transfer(
+        &self,
+        to: NodeId,
+        request: &PeerRequest,
+    ) -> Result<Transfer, PeerReply> {
+        let (image, deadline) = (&request.image, Instant::now() + TURN_WAIT);
+        let avoid: Vec<NodeId> = wire::ids(&request.avoid, "avoid").map_err(refusal)?;
+        let mut changes = self.transfers.subscribe();
+        loop {
+            let view = self.api.snapshot();
+            if !may_fetch(&view, to, image) {
+                return Err(refusal("this node has no task of the image"));
+            }
+            let is_usable = |node| {
+                node != to
+                    && !avoid.contains(&node)
+                    && view.node(node).is_some_and(|node| !node.is_lost())
+            };
+            let mut source = ImageSource::None;
+            self.transfers.send_if_modified(|transfers| {
+                source = transfers.choose(&view, image, is_usable);
+                if let (ImageSource::Node(from), false) = (source, request.probe) {
+                    transfers.begin(image, from, to);
+                }
+                false
+            });
+            match source {
+                ImageSource::None => return Err(refusal("no node that answers has it")),
+                _ if request.probe => return Err(PeerReply::default()),
+                ImageSource::Node(from) => {
+                    return Ok(Transfer {
+                        transfers: self.transfers.clone(),
+                        image: image.clone(),
+                        from,
+                        to,
+                    });
+                }
+                ImageSource::Busy => {}
+            }
+            if timeout_at(deadline, changes.changed()).await.is_err() {
+                return Err(PeerReply {
+                    again: true,
+                    ..refusal("the nodes that have it are busy")
+                });
+            }
+        }
+    }
+}
+
+/// The record for a name that a node has given; `None`: the stored one says as much.
+fn named(view: &Snapshot, node: NodeId, image: SharedImage) -> Option<SharedImage> {
+    let is_known = view.image_named(&image.name).is_some_and(|known| {
+        known.id == image.id && (known.origin == image.origin || known.origin == ImageOrigin::Built)
+    });
+    (!is_known).then(|| SharedImage { node, is_current: true, keepers: vec![node], ..image })
+}

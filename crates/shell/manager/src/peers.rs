@@ -1,0 +1,153 @@
+//! Streams between two nodes, which meet at a manager because workers have no standing port.
+//!
+//! Owns: the first two messages of such a stream, and relaying the rest.
+//! Does not know: what the nodes say to each other.
+//! Invariant: the called node learns the caller from its certificate, never from its words.
+
+use std::io;
+use std::sync::Arc;
+
+use dispatch::Transfers;
+use futures::future::BoxFuture;
+use pki::TlsConn;
+use ports::peers::PeerStream;
+use prost::Message;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tokio_stream::{Stream, StreamExt};
+use tonic::transport::server::Connected;
+use types::NodeId;
+use wire::v1::{PeerCall, PeerReply, PeerRequest};
+
+use crate::ClusterApi;
+use crate::options::CALL_LIMIT;
+
+/// ALPN protocol name of connections that are meant for another node.
+pub const PROTOCOL: &[u8] = b"shoal-peer";
+/// Streams at a time, those that wait for a sender included.
+const STREAMS_MAX: usize = 4_096;
+/// Of the first messages.
+const MESSAGE_BYTES_MAX: usize = 16 * 1024;
+/// Four records of TLS.
+const RELAY_BYTES: usize = 64 * 1024;
+
+/// Serves a stream that is meant for the manager's own node.
+pub type PeerAnswerer = Arc<dyn Fn(PeerCall, PeerStream) -> BoxFuture<'static, ()> + Send + Sync>;
+
+/// Connects nodes with each other. Clones share everything.
+#[derive(Clone)]
+pub struct Exchange {
+    pub(crate) api: ClusterApi,
+    pub(crate) transfers: watch::Sender<Transfers>,
+    node: NodeId,
+    answerer: PeerAnswerer,
+}
+
+impl Exchange {
+    #[must_use]
+    pub fn new(api: ClusterApi, node: NodeId, answerer: PeerAnswerer) -> Self {
+        Self { api, transfers: watch::Sender::default(), node, answerer }
+    }
+
+    /// Takes connections until the stream of them ends.
+    pub async fn serve(self, incoming: impl Stream<Item = io::Result<TlsConn>>) {
+        let (mut incoming, mut streams) = (std::pin::pin!(incoming), JoinSet::new());
+        while let Some(accepted) = incoming.next().await {
+            while streams.try_join_next().is_some() {}
+            let Some(connection) = accepted.ok().filter(|_| streams.len() < STREAMS_MAX) else {
+                continue;
+            };
+            let exchange = self.clone();
+            streams.spawn(async move {
+                if let Err(error) = exchange.take(connection).await {
+                    tracing::debug!(%error, "a stream between nodes has ended");
+                }
+            });
+        }
+    }
+
+    async fn take(&self, connection: TlsConn) -> io::Result<()> {
+        let from = connection.connect_info().identity.map(|identity| NodeId(identity.node));
+        let from = from.filter(|from| self.api.snapshot().node(*from).is_some());
+        let from = from.ok_or_else(|| io::Error::other("the caller is no node of the cluster"))?;
+        let mut stream: PeerStream = Box::new(connection);
+        let first = timeout(CALL_LIMIT.as_duration(), read_frame(&mut stream, MESSAGE_BYTES_MAX));
+        let request = PeerRequest::decode(&*first.await??)?;
+        match self.begin_transfer(from, &request).await {
+            Ok(transfer) => self.connect(stream, from, transfer.from, request.image).await,
+            Err(reply) => write_frame(&mut stream, &reply.encode_to_vec()).await,
+        }
+    }
+
+    async fn connect(
+        &self,
+        mut stream: PeerStream,
+        from: NodeId,
+        to: NodeId,
+        image: String,
+    ) -> io::Result<()> {
+        let mut reply = PeerReply { node: wire::bytes_of(to.0), ..PeerReply::default() };
+        if from != self.node
+            && to != self.node
+            && let Some(node) = self.api.snapshot().node(to)
+        {
+            reply.host.clone_from(&node.status.address);
+        }
+        let call =
+            PeerCall { from: wire::bytes_of(from.0), image, relayed: !reply.host.is_empty() };
+        if to == self.node {
+            write_frame(&mut stream, &reply.encode_to_vec()).await?;
+            (self.answerer)(call, stream).await;
+            return Ok(());
+        }
+        let called = self.api.dispatcher.call_for(self.api.mint(), to, Some(call)).await;
+        if let Err(why) = &called {
+            reply.problem = format!("node {}: {why}", self.api.snapshot().node_name(to));
+        }
+        write_frame(&mut stream, &reply.encode_to_vec()).await?;
+        relay(stream, called.map_err(io::Error::other)?).await
+    }
+}
+
+/// Ends with the first direction that does: the other end may be a dead host.
+async fn relay(caller: PeerStream, called: TlsConn) -> io::Result<()> {
+    let ((up, mut to_caller), (down, mut to_called)) =
+        (tokio::io::split(caller), tokio::io::split(called));
+    let mut up = BufReader::with_capacity(RELAY_BYTES, up);
+    let mut down = BufReader::with_capacity(RELAY_BYTES, down);
+    tokio::select! {
+        biased;
+        ended = tokio::io::copy(&mut up, &mut to_called) => ended.map(drop),
+        ended = tokio::io::copy(&mut down, &mut to_caller) => ended.map(drop),
+    }
+}
+
+pub(crate) fn refusal(problem: impl ToString) -> PeerReply {
+    PeerReply { problem: problem.to_string(), ..PeerReply::default() }
+}
+
+/// The caller's side of the first two messages.
+pub async fn ask(stream: &mut PeerStream, request: &PeerRequest) -> io::Result<PeerReply> {
+    write_frame(stream, &request.encode_to_vec()).await?;
+    Ok(PeerReply::decode(&*read_frame(stream, MESSAGE_BYTES_MAX).await?)?)
+}
+
+/// Sends bytes behind their length.
+pub async fn write_frame(stream: &mut PeerStream, bytes: &[u8]) -> io::Result<()> {
+    stream.write_u32(u32::try_from(bytes.len()).map_err(io::Error::other)?).await?;
+    stream.write_all(bytes).await?;
+    stream.flush().await
+}
+
+/// Reads what [`write_frame`] has sent, and refuses more than `bytes_max`.
+pub async fn read_frame(stream: &mut PeerStream, bytes_max: usize) -> io::Result<Vec<u8>> {
+    let length = stream.read_u32().await? as usize;
+    if length > bytes_max {
+        return Err(io::Error::other(format!("a frame of {length} bytes is too long")));
+    }
+    let mut bytes = vec![0; length];
+    stream.read_exact(&mut bytes).await?;
+    Ok(bytes)
+}

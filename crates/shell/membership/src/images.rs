@@ -1,0 +1,172 @@
+//! Images that reach every node: the meaning of a name on this one.
+//!
+//! Owns: the order of this node's store, the registry and other nodes.
+//! Does not know: which node sends. Invariant: a name that was built in the cluster never comes
+//! from a registry.
+
+mod ledger;
+mod names;
+mod spares;
+mod transfer;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use agent::{ImageLinks, SharedImages};
+use ports::runtime::{ImageRecord, RegistryAuth, Runtime, RuntimeError};
+use tokio::sync::{Mutex, OwnedMutexGuard, watch};
+use tokio::time::timeout;
+use types::{ErrorCode, Fault, ImageName, ImageOrigin, SharedImage};
+
+use crate::Node;
+use ledger::LedgerFile;
+
+/// A registry that is silent for so long counts as away, if another node has the image.
+const REGISTRY_MAX: Duration = Duration::from_secs(5);
+
+pub(crate) struct Images {
+    pub table: watch::Sender<Option<SharedImages>>,
+    ledger: LedgerFile,
+    /// Keeps reports about names in their order.
+    announcing: Mutex<()>,
+    fetches: Mutex<BTreeMap<String, Weak<Mutex<()>>>>,
+    sent_bytes: AtomicU64,
+    received_bytes: Arc<AtomicU64>,
+}
+
+impl Images {
+    pub(crate) fn open(data_dir: &Path) -> Self {
+        Self {
+            table: watch::Sender::default(),
+            ledger: LedgerFile::open(data_dir),
+            announcing: Mutex::default(),
+            fetches: Mutex::default(),
+            sent_bytes: AtomicU64::new(0),
+            received_bytes: Arc::default(),
+        }
+    }
+
+    /// `true` if other nodes may ask for the image by its ID. Any node can make a record with any
+    /// ID, so a record alone does not open an image that may have needed a login.
+    pub(crate) fn is_shared(&self, image: &ImageRecord) -> bool {
+        !is_of_registry(image) || self.ledger.read().knows(&image.id)
+    }
+
+    /// One fetch of an image at a time.
+    async fn turn(&self, image: &str) -> OwnedMutexGuard<()> {
+        let mut fetches = self.fetches.lock().await;
+        fetches.retain(|_, turn| turn.strong_count() > 0);
+        let turn = fetches.get(image).and_then(Weak::upgrade).unwrap_or_default();
+        fetches.insert(image.to_owned(), Arc::downgrade(&turn));
+        drop(fetches);
+        turn.lock_owned().await
+    }
+}
+
+fn is_of_registry(image: &ImageRecord) -> bool {
+    image.digests.iter().any(|pinned| !pinned.ends_with(&image.id))
+}
+
+impl Node {
+    /// Bytes of layers that were sent to other nodes, and received from them.
+    pub fn image_traffic(&self) -> (u64, u64) {
+        let Images { sent_bytes, received_bytes, .. } = &self.images;
+        (sent_bytes.load(Ordering::Relaxed), received_bytes.load(Ordering::Relaxed))
+    }
+
+    /// The cluster's record for a reference, unless this node has a newer word on the name.
+    pub fn shared_image(&self, reference: &str) -> Option<SharedImage> {
+        let name = ImageName::parse(reference).ok()?;
+        let record = self.images.table.borrow().as_ref()?.meant_by(&name)?.clone();
+        (name.digest.is_some() || !self.images.ledger.read().overrules(&record)).then_some(record)
+    }
+
+    fn runnable_image(&self, reference: &str) -> Option<SharedImage> {
+        self.shared_image(reference).filter(|record| record.runs_on(&self.machine.architecture))
+    }
+
+    /// Fetches the image if the reference means one that was built or loaded on another node.
+    /// Everything else is left to the client, which pulls with its user's login.
+    pub async fn provide_image(&self, reference: &str) -> Result<(), Fault> {
+        let provided = self.provide_shared(reference, None).await;
+        provided.map(drop).map_err(|error| Fault::new(ErrorCode::Unavailable, error.to_string()))
+    }
+
+    /// `false`: the reference means no image of the cluster.
+    async fn provide_shared(
+        &self,
+        reference: &str,
+        login: Option<RegistryAuth>,
+    ) -> Result<bool, RuntimeError> {
+        let Some(record) = self.runnable_image(reference) else { return Ok(false) };
+        let local = self.runtime.find_image(reference).await?;
+        if local.as_ref().is_some_and(|local| local.id == record.id) {
+            return Ok(true);
+        }
+        if reference.contains('@') {
+            self.fetch_shared(&record).await?;
+            return self.runtime.add_image_digest(&record.id, reference).await.map(|()| true);
+        }
+        if record.origin == ImageOrigin::Loaded
+            && (local.as_ref().is_some_and(is_of_registry)
+                || self.registry_has(reference, login).await)
+        {
+            return Ok(false);
+        }
+        self.fetch_shared(&record).await?;
+        self.take_name(&record).await.map(|()| true)
+    }
+
+    async fn registry_has(&self, reference: &str, login: Option<RegistryAuth>) -> bool {
+        matches!(timeout(REGISTRY_MAX, self.runtime.look_up(reference, login)).await, Ok(Ok(_)))
+    }
+
+    async fn provide_for_task(
+        &self,
+        reference: &str,
+        login: Option<RegistryAuth>,
+    ) -> Result<(), RuntimeError> {
+        if self.provide_shared(reference, login.clone()).await? {
+            return Ok(());
+        }
+        let name = ImageName::parse(reference)
+            .map_or_else(|_| reference.to_owned(), |name| name.to_string());
+        if let Some(local) = self.runtime.find_image(reference).await? {
+            // The copy of a name that has left the cluster stays while a container has it.
+            let is_stale = self.images.table.borrow().is_some()
+                && !is_of_registry(&local)
+                && self.images.ledger.read().received.contains(&(name.clone(), local.id));
+            return match is_stale && self.registry_has(reference, login.clone()).await {
+                true => agent::pull(&self.runtime, reference, login).await,
+                false => Ok(()),
+            };
+        }
+        // A pull tries for long, which is in vain where a node has the image and no registry does.
+        if self.peer_has(&name).await
+            && !self.registry_has(reference, login.clone()).await
+            && self.fetch_image(&name).await.is_ok()
+        {
+            return Ok(());
+        }
+        match agent::pull(&self.runtime, reference, login).await {
+            Err(error) if self.peer_has(&name).await => {
+                self.fetch_image(&name).await.or(Err(error))
+            }
+            pulled => pulled,
+        }
+    }
+
+    pub(crate) fn image_links(self: &Arc<Self>) -> ImageLinks {
+        let node = Arc::clone(self);
+        ImageLinks {
+            table: self.images.table.clone(),
+            provider: Arc::new(move |reference, login| {
+                let node = Arc::clone(&node);
+                Box::pin(async move { node.provide_for_task(&reference, login).await })
+            }),
+        }
+    }
+}

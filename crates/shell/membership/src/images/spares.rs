@@ -1,0 +1,158 @@
+//! Copies of other nodes' images: fetched for their keepers, removed with their records.
+//!
+//! Owns: the loop that compares the table with this node's store. Does not know: streams.
+//! Invariant: only what came from another node is removed, and never from under a container.
+
+use std::time::Duration;
+
+use ports::runtime::{Runtime, RuntimeError};
+use types::{ImageKey, ImageOrigin, SharedImage};
+
+use super::is_of_registry;
+use super::ledger::Claim;
+use crate::Node;
+
+/// A copy that a container held, or that could not be fetched, is looked at again this often.
+const LOOK_PERIOD: Duration = Duration::from_secs(3);
+
+impl Node {
+    /// Runs until it is dropped. A long fetch holds up neither reports nor removals.
+    pub(crate) async fn keep_images(&self) {
+        tokio::join!(
+            self.with_each_table(|| self.tidy_images()),
+            self.with_each_table(|| self.fetch_spares())
+        );
+    }
+
+    async fn with_each_table<F: Future<Output = ()>>(&self, work: impl Fn() -> F) {
+        let mut table = self.images.table.subscribe();
+        loop {
+            table.mark_unchanged();
+            work().await;
+            let _ = tokio::time::timeout(LOOK_PERIOD, table.changed()).await;
+        }
+    }
+
+    /// Records that this node keeps a copy for, apart from its own names.
+    pub fn spare_images(&self) -> Vec<SharedImage> {
+        let Some(node) = self.facts_now().and_then(|facts| facts.node) else { return Vec::new() };
+        let (ledger, table) = (self.images.ledger.read(), self.images.table.borrow());
+        let is_own = |record: &SharedImage| {
+            ledger.own.get(&record.name).is_some_and(|own| own.id == record.id)
+        };
+        let records = table.iter().flat_map(|table| table.records.values());
+        records
+            .filter(|record| {
+                record.keepers.contains(&node) && !is_own(record) && !ledger.overrules(record)
+            })
+            .cloned()
+            .collect()
+    }
+
+    /// `true` if the whole name was built or loaded on this node.
+    pub fn has_named_image(&self, name: &str) -> bool {
+        self.images.ledger.read().own.contains_key(name)
+    }
+
+    async fn fetch_spares(&self) {
+        for record in self.spare_images() {
+            // A user may just be giving its name to another image here.
+            if matches!(self.runtime.find_image(&record.id).await, Ok(Some(_))) {
+                continue;
+            }
+            let mut kept = self.fetch_shared(&record).await;
+            // A loaded name is taken only when it is used and no registry has it.
+            if kept.is_ok() && record.origin == ImageOrigin::Built {
+                kept = self.take_name(&record).await;
+            }
+            if let Err(error) = kept {
+                tracing::debug!(image = record.name, %error, "no spare copy yet");
+            }
+        }
+    }
+
+    pub(super) async fn fetch_shared(&self, record: &SharedImage) -> Result<(), RuntimeError> {
+        if self.runtime.find_image(&record.id).await?.is_some() {
+            return Ok(());
+        }
+        // Before, for a crash; and after, for a record that has gone meanwhile.
+        self.note_received(record).await?;
+        self.fetch_image(&record.id).await?;
+        self.note_received(record).await
+    }
+
+    async fn note_received(&self, record: &SharedImage) -> Result<(), RuntimeError> {
+        let noted = self.images.ledger.change(|ledger| {
+            // A user may have loaded the same image here meanwhile: that one is no copy.
+            if ledger.own.get(&record.name).is_none_or(|own| own.id != record.id) {
+                ledger.received.insert(record.key());
+            }
+        });
+        noted.await
+    }
+
+    /// Gives this node's copy the record's name, if that is still its name.
+    pub(super) async fn take_name(&self, record: &SharedImage) -> Result<(), RuntimeError> {
+        let is_current = self.runnable_image(&record.name).is_some_and(|now| now.id == record.id);
+        let Some(image) = self.runtime.find_image(&record.id).await? else { return Ok(()) };
+        if !is_current || image.references.contains(&record.name) {
+            return Ok(());
+        }
+        if self.images.is_shared(&image) {
+            self.note_received(record).await?;
+        }
+        self.runtime.tag_image(&record.id, &record.name).await.map(drop)
+    }
+
+    async fn tidy_images(&self) {
+        let epoch = self.images.table.borrow().as_ref().map(|table| table.epoch);
+        if let Err(fault) = self.announce().await {
+            return tracing::debug!(%fault, "names of images are reported later");
+        }
+        // The ledger has entered the epoch that was read before, and perhaps no later one.
+        let has_ended = |key: &ImageKey| {
+            let table = self.images.table.borrow();
+            table
+                .as_ref()
+                .is_some_and(|table| Some(table.epoch) == epoch && !table.records.contains_key(key))
+        };
+        let mut gone = Vec::new();
+        for key in self.images.ledger.read().received.iter().filter(|key| has_ended(key)) {
+            match self.remove_copy(key).await {
+                Ok(true) => gone.push(key.clone()),
+                Ok(false) => {}
+                Err(error) => tracing::debug!(image = key.0, %error, "a copy stays for now"),
+            }
+        }
+        let noted = self.images.ledger.change(|ledger| {
+            ledger.received.retain(|key| !gone.contains(key));
+            ledger.own.retain(|name, own| {
+                own.claim != Claim::Announced || !has_ended(&(name.clone(), own.id.clone()))
+            });
+        });
+        if let Err(error) = noted.await {
+            tracing::warn!(%error, "removed copies stay on record");
+        }
+    }
+
+    /// `false`: another record still needs the image.
+    async fn remove_copy(&self, (name, id): &ImageKey) -> Result<bool, RuntimeError> {
+        let image = self.runtime.find_image(id).await?;
+        let Some(image) = image.filter(|image| !is_of_registry(image)) else { return Ok(true) };
+        let has_other_names = image.references.iter().any(|other| other != name);
+        let is_needed = self
+            .images
+            .table
+            .borrow()
+            .iter()
+            .flat_map(|table| table.records.keys())
+            .any(|key| key.1 == *id);
+        let reference = match (image.references.contains(name), has_other_names) {
+            (false, true) => return Ok(true),
+            (_, false) if is_needed => return Ok(false),
+            (true, _) => name,
+            (false, false) => id,
+        };
+        self.runtime.remove_image(reference, false).await.map(|_| true)
+    }
+}

@@ -1,0 +1,183 @@
+//! One image from one node to another.
+//!
+//! Owns: both ends of the exchange: the sender's offer, then for each missing layer its number one
+//! way and its pieces the other, closed by an empty piece. Does not know: names of the cluster.
+//! Invariant: the receiver takes only the image that it asked for, under no further name.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures::StreamExt;
+use manager::peers::{read_frame, write_frame};
+use ports::peers::PeerStream;
+use ports::runtime::{Runtime, RuntimeError};
+use runtime::ImageOffer;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, timeout};
+use wire::v1::PeerRequest;
+use wire::v1::image_report::Report;
+
+use crate::Node;
+use crate::peers::PeerLink;
+
+/// As long as a pull may take: for a turn, and for the receiver's work between two layers.
+const WAIT_MAX: Duration = Duration::from_secs(30 * 60);
+/// A sender that is silent for so long is given up.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// An empty frame says this often that the offer is still being made.
+const SIGN_PERIOD: Duration = Duration::from_secs(5);
+/// Failures of senders and of the leader; with the pause, more than an election takes.
+const FAILURES_MAX: u32 = 10;
+const FAILURE_PAUSE: Duration = Duration::from_millis(500);
+/// The largest configuration, escaped once more.
+const FRAME_BYTES_MAX: usize = 20 * 1024 * 1024;
+
+impl Node {
+    pub(super) async fn peer_has(&self, image: &str) -> bool {
+        let request =
+            PeerRequest { image: image.to_owned(), probe: true, ..PeerRequest::default() };
+        let is_known = self.images.table.borrow().is_some();
+        is_known
+            && self
+                .ask_for_peer(None, &request)
+                .await
+                .is_ok_and(|(reply, _)| reply.problem.is_empty())
+    }
+
+    /// Fetches an image by its ID or whole reference from the nodes that the leader names.
+    pub(super) async fn fetch_image(&self, image: &str) -> Result<(), RuntimeError> {
+        let _turn = self.images.turn(image).await;
+        let mut request = PeerRequest { image: image.to_owned(), ..PeerRequest::default() };
+        let (begun, mut failures, mut last) = (Instant::now(), 0, None);
+        while failures < FAILURES_MAX && begun.elapsed() < WAIT_MAX {
+            if self.runtime.find_image(image).await?.is_some() {
+                return Ok(());
+            }
+            let fetched = match self.ask_for_peer(None, &request).await {
+                Ok((reply, _)) if reply.again => continue,
+                Ok((reply, _)) if reply.node.is_empty() => {
+                    last.get_or_insert(reply.problem);
+                    break;
+                }
+                Ok((reply, stream)) => {
+                    request.avoid.push(reply.node.clone());
+                    async { self.receive_image(image, self.reach_peer(reply, stream).await?).await }
+                        .await
+                }
+                Err(error) => {
+                    tokio::time::sleep(FAILURE_PAUSE).await;
+                    Err(error)
+                }
+            };
+            let Err(error) = fetched else { return Ok(()) };
+            tracing::debug!(image, %error, "not fetched yet");
+            (failures, last) = (failures + 1, Some(error.to_string()));
+        }
+        let problem = format!("{image}: {}", last.as_deref().unwrap_or("its nodes are busy"));
+        Err(RuntimeError::Failed { step: "fetch the image from another node", problem })
+    }
+
+    async fn receive_image(&self, image: &str, mut link: PeerLink) -> io::Result<()> {
+        let offer = timeout(WAIT_MAX, read_offer(&mut link.stream)).await??;
+        let (link, count) = (Arc::new(Mutex::new(link)), &self.images.received_bytes);
+        let fetch = |layer: usize| ask_for_layer(Arc::clone(&link), layer, Arc::clone(count));
+        self.runtime.take_image(narrowed(offer, image)?, fetch).await.map_err(io::Error::other)?;
+        tracing::info!(image, "image fetched from another node");
+        // Before the link ends: the next node in line then fetches from this one.
+        if let Err(fault) = self.report_image(Report::Fetched(image.to_owned())).await {
+            tracing::debug!(image, %fault, "the leader learns of the copy later");
+        }
+        Ok(())
+    }
+
+    /// Serves a node that the leader has allowed this image.
+    pub(crate) async fn send_image(&self, image: &str, stream: &mut PeerStream) -> io::Result<()> {
+        let mut making = std::pin::pin!(self.make_offer(image));
+        let offer = loop {
+            match timeout(SIGN_PERIOD, &mut making).await {
+                Ok(offer) => break offer.map_err(|error| error.to_string()),
+                Err(_) => send(stream, &[]).await?,
+            }
+        };
+        send(stream, &serde_json::to_vec(&offer)?).await?;
+        while let (Ok(layer), Ok(offer)) = (timeout(WAIT_MAX, stream.read_u32()).await?, &offer) {
+            let pieces = self.runtime.send_layer(&offer.id, layer as usize).await;
+            let mut pieces = pieces.map_err(io::Error::other)?;
+            while let Some(piece) = pieces.next().await.transpose()? {
+                if !piece.is_empty() {
+                    send(stream, &piece).await?;
+                    self.images.sent_bytes.fetch_add(piece.len() as u64, Ordering::Relaxed);
+                }
+            }
+            send(stream, &[]).await?;
+        }
+        Ok(())
+    }
+
+    async fn make_offer(&self, image: &str) -> Result<ImageOffer, RuntimeError> {
+        match self.runtime.find_image(image).await? {
+            Some(found) if found.id != image || self.images.is_shared(&found) => {
+                self.runtime.offer_image(&found.id).await
+            }
+            _ => Err(RuntimeError::ImageMissing {
+                reference: image.to_owned(),
+                detail: String::new(),
+            }),
+        }
+    }
+}
+
+async fn send(stream: &mut PeerStream, bytes: &[u8]) -> io::Result<()> {
+    timeout(SILENCE_MAX, write_frame(stream, bytes)).await?
+}
+
+async fn receive(stream: &mut PeerStream) -> io::Result<Vec<u8>> {
+    timeout(SILENCE_MAX, read_frame(stream, FRAME_BYTES_MAX)).await?
+}
+
+async fn read_offer(stream: &mut PeerStream) -> io::Result<ImageOffer> {
+    loop {
+        let frame = receive(stream).await?;
+        if !frame.is_empty() {
+            return serde_json::from_slice::<Result<_, String>>(&frame)?.map_err(io::Error::other);
+        }
+    }
+}
+
+/// Leaves the offer the name that was asked for, with the digests of its repository.
+fn narrowed(mut offer: ImageOffer, image: &str) -> io::Result<ImageOffer> {
+    if !offer.references.iter().chain(&offer.digests).chain([&offer.id]).any(|name| name == image)
+        || image.starts_with("sha256:") && offer.id != image
+    {
+        return Err(io::Error::other(format!("the node offers {} instead", offer.id)));
+    }
+    let repository = |name: &str| types::ImageName::parse(name).ok().map(|name| name.repository());
+    offer.references.retain(|name| name == image);
+    offer.digests.retain(|name| repository(name) == repository(image));
+    Ok(offer)
+}
+
+async fn ask_for_layer(
+    link: Arc<Mutex<PeerLink>>,
+    layer: usize,
+    count: Arc<AtomicU64>,
+) -> io::Result<ports::runtime::BoxStream<io::Result<bytes::Bytes>>> {
+    let mut link = link.lock_owned().await;
+    link.stream.write_u32(u32::try_from(layer).map_err(io::Error::other)?).await?;
+    link.stream.flush().await?;
+    let first = receive(&mut link.stream).await?;
+    // One piece ahead: a reader that stops at the archive's end leaves no frame behind.
+    let pieces =
+        futures::stream::try_unfold((link, first, count), |(mut link, piece, count)| async move {
+            if piece.is_empty() {
+                return Ok(None);
+            }
+            count.fetch_add(piece.len() as u64, Ordering::Relaxed);
+            let next = receive(&mut link.stream).await?;
+            Ok(Some((piece.into(), (link, next, count))))
+        });
+    Ok(Box::pin(pieces))
+}

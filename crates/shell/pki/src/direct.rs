@@ -1,0 +1,51 @@
+//! One connection between two nodes of any role, which expect each other.
+//!
+//! Owns: both handshakes. Does not know: how the two have agreed on it.
+//! Invariant: each end accepts the certificate of the one node that it expects.
+
+use std::io;
+use std::sync::Arc;
+
+use base::Id;
+use futures::StreamExt;
+use rustls_pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tonic::transport::server::Connected;
+
+use crate::limits::HANDSHAKE_TIMEOUT;
+use crate::tls::PROTOCOL_HTTP;
+use crate::{ExpectedPeer, NodeTls, Role, TlsConn, accept_stream};
+
+/// Waits for the connection of `node`, and closes the port. Those of others are dropped.
+///
+/// # Errors
+/// When the port fails.
+pub async fn accept(listener: TcpListener, tls: &Arc<NodeTls>, node: Id) -> io::Result<TlsConn> {
+    let mut incoming = accept_stream(listener, tls).map_err(io::Error::other)?;
+    while let Some(connection) = incoming.next().await.transpose()? {
+        if connection.connect_info().identity.is_some_and(|peer| peer.node == node) {
+            return Ok(connection);
+        }
+    }
+    Err(io::ErrorKind::UnexpectedEof.into())
+}
+
+/// Shakes hands with `node`.
+///
+/// # Errors
+/// When somebody else answers, or nobody in time.
+pub async fn connect(
+    tcp: TcpStream,
+    tls: &Arc<NodeTls>,
+    node: Id,
+) -> io::Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>> {
+    tcp.set_nodelay(true)?;
+    let config = tls.client_config_for(ExpectedPeer { node: Some(node) }, None, PROTOCOL_HTTP);
+    let connector = TlsConnector::from(config.map_err(io::Error::other)?);
+    // The verifier reads the subject, not this name.
+    let name = ServerName::try_from(Role::Worker.unit()).map_err(io::Error::other)?;
+    timeout(HANDSHAKE_TIMEOUT, connector.connect(name, tcp)).await?
+}

@@ -1,0 +1,38 @@
+//! Records of shared images.
+//!
+//! Owns: their conversions. Invariant: what goes out and comes back is the same.
+
+use types::{Fault, ImageOrigin, SharedImage};
+
+use super::{id, ids};
+use crate::{bytes_of, v1};
+
+impl From<&SharedImage> for v1::SharedImage {
+    fn from(image: &SharedImage) -> Self {
+        Self {
+            name: image.name.clone(),
+            id: image.id.clone(),
+            built: image.origin == ImageOrigin::Built,
+            architecture: image.architecture.clone(),
+            node: bytes_of(image.node.0),
+            current: image.is_current,
+            keepers: image.keepers.iter().map(|node| bytes_of(node.0)).collect(),
+        }
+    }
+}
+
+impl TryFrom<v1::SharedImage> for SharedImage {
+    type Error = Fault;
+
+    fn try_from(image: v1::SharedImage) -> Result<Self, Fault> {
+        Ok(Self {
+            name: image.name,
+            id: image.id,
+            origin: if image.built { ImageOrigin::Built } else { ImageOrigin::Loaded },
+            architecture: image.architecture,
+            node: id(&image.node, "node")?,
+            is_current: image.current,
+            keepers: ids(&image.keepers, "keepers")?,
+        })
+    }
+}

@@ -1,0 +1,191 @@
+//! Images that reach every node without a registry, or while it is away.
+
+use std::io::Read;
+
+use integration::{Host, IMAGE, LONG, Lab, Registry, SHORT, program, wait_until};
+
+use crate::metrics::{PORT, Scrape};
+
+const APP: &str = "my/app";
+
+pub(crate) fn run(host: &Host, line: &str) -> String {
+    let args: Vec<&str> = line.split(' ').collect();
+    host.shoal(&args).unwrap().ok().unwrap().trim().to_owned()
+}
+
+/// Hosts without images, of which the first `members` are a cluster with one manager.
+fn cluster(hosts: usize, members: usize) -> Lab {
+    let lab = Lab::new(hosts).unwrap();
+    for host in lab.hosts() {
+        host.start_with(&["--metrics-addr", &format!("0.0.0.0:{PORT}")]);
+        host.start().unwrap();
+    }
+    let first = lab.host(1);
+    run(first, &format!("swarm init --advertise-addr {}", first.address()));
+    lab.hosts()[1..members].iter().for_each(|host| host.join(first, "worker").unwrap());
+    lab
+}
+
+fn load(host: &Host) {
+    let archive = host.folder().join("whoami.tar");
+    let whoami = program("whoami", "WHOAMI_BIN", true).unwrap();
+    assert!(
+        std::process::Command::new(whoami)
+            .arg("image")
+            .arg(&archive)
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    run(host, &format!("image load -q -i {}", archive.display()));
+}
+
+/// Makes an image with one more layer of so many random bytes, and returns its ID.
+fn make(host: &Host, base: &str, name: &str, bytes: u64) -> String {
+    let path = host.folder().join("noise");
+    let mut noise = std::fs::File::open("/dev/urandom").unwrap().take(bytes);
+    std::io::copy(&mut noise, &mut std::fs::File::create(&path).unwrap()).unwrap();
+    run(host, &format!("create --name draft {base}"));
+    run(host, &format!("cp {} draft:/noise", path.display()));
+    let id = run(host, &format!("commit draft {name}"));
+    run(host, "rm draft");
+    id
+}
+
+fn has(host: &Host, image: &str) -> bool {
+    host.shoal(&["image", "inspect", image]).unwrap().code == 0
+}
+
+fn wait_for_copies(lab: &Lab, image: &str, count: usize) {
+    let copies = || lab.hosts().iter().filter(|host| has(host, image)).count();
+    wait_until(&format!("{count} copies"), SHORT, || Ok(copies() == count)).unwrap();
+}
+
+fn counted(host: &Host, way: &str) -> u64 {
+    let name = format!("shoal_image_{way}_bytes_total");
+    Scrape::of(host, host).unwrap().value(&name, &[]).unwrap() as u64
+}
+
+/// Bytes that have left the host, relayed ones included.
+fn transmitted(host: &Host) -> u64 {
+    let links = host.inside("ip", &["-j", "-s", "link", "show", "eth0"]).unwrap().json().unwrap();
+    links[0]["stats64"]["tx"]["bytes"].as_u64().unwrap()
+}
+
+#[test]
+fn an_image_outlives_the_node_that_made_it() {
+    let lab = cluster(4, 2);
+    let (manager, builder, late) = (lab.host(1), lab.host(3), lab.host(4));
+    load(builder);
+    let id = make(builder, IMAGE, APP, 1_000);
+    builder.join(manager, "worker").unwrap();
+    wait_for_copies(&lab, &id, 2);
+    let made = manager
+        .docker(lab.folder(), &["service", "create", "-d", "--name", "web", "--replicas", "6", APP])
+        .unwrap();
+    assert_eq!((made.code, made.err.as_str()), (0, ""));
+    manager.wait_for_running("web", 6, LONG).unwrap();
+    assert_eq!(manager.spread("web").unwrap().len(), 3);
+    assert!(run(manager, "service inspect web").contains(&format!("{APP}:latest@{id}")));
+
+    // The name moves on, and the service keeps the image that it has pinned.
+    let newer = make(lab.host(2), APP, APP, 1_000);
+    builder.cut().unwrap();
+    builder.kill().unwrap();
+    late.join(manager, "worker").unwrap();
+    run(manager, "service scale -d web=7");
+    wait_until("a task on the new node", LONG, || Ok(manager.spread("web")?.contains_key("h4")))
+        .unwrap();
+    assert!(has(late, &id));
+    run(
+        manager,
+        &format!(
+            "service create -q --name new --no-resolve-image --constraint node.hostname==h4 {APP}"
+        ),
+    );
+    assert!(run(late, &format!("image inspect {APP}")).contains(&newer));
+}
+
+/// `SHOAL_IMAGE_MB` sets the size.
+#[test]
+fn the_building_node_sends_an_image_once_and_only_missing_layers_travel() {
+    let bytes =
+        std::env::var("SHOAL_IMAGE_MB").map_or(20, |text| text.parse().unwrap()) * 1_000_000;
+    let lab = cluster(6, 6);
+    let builder = lab.host(1);
+    load(builder);
+    make(builder, IMAGE, APP, bytes);
+    run(builder, &format!("service create -d --name web --replicas 6 {APP}"));
+    builder.wait_for_running("web", 6, LONG).unwrap();
+    assert_eq!(builder.spread("web").unwrap().len(), 6);
+    let (sent, wire) = (counted(builder, "sent"), transmitted(builder));
+    println!("a layer of {bytes} bytes: {sent} of layers sent, {wire} on the wire");
+    assert!(bytes <= sent && sent <= wire && wire <= bytes * 3 / 2, "{sent}, {wire}");
+
+    let before = counted(lab.host(6), "received");
+    make(builder, APP, APP, 10_000);
+    run(lab.host(6), &format!("create {APP}"));
+    assert!((10_000..20_000).contains(&(counted(lab.host(6), "received") - before)));
+}
+
+#[test]
+fn a_loaded_image_passes_firewalls_and_goes_with_its_copies() {
+    let lab = cluster(3, 3);
+    let (manager, loader) = (lab.host(1), lab.host(2));
+    // So that the other worker keeps the spare copy.
+    run(manager, "node update --availability drain h1");
+    let wall = "add table inet wall; add chain inet wall in { type filter hook input \
+                priority 0; }; \
+                add rule inet wall in iifname eth0 tcp flags syn / syn,ack drop";
+    loader.inside("nft", &[wall]).unwrap().ok().unwrap();
+    load(loader);
+    let id = run(loader, &format!("image inspect --format {{{{.Id}}}} {IMAGE}"));
+    wait_for_copies(&lab, &id, 2);
+    assert!(lab.host(3).log().contains("the leader relays"));
+    run(lab.host(3), "image prune -a -f");
+    assert!(has(lab.host(3), &id));
+
+    run(manager, "node update --availability active h1");
+    run(manager, &format!("service create -q --name web --replicas 3 {IMAGE}"));
+    assert_eq!(manager.spread("web").unwrap().len(), 3);
+    run(manager, "service rm web");
+    wait_until("the removal", SHORT, || loader.shoal(&["image", "rm", IMAGE])?.ok().map(|_| true))
+        .unwrap();
+    wait_for_copies(&lab, &id, 0);
+}
+
+#[test]
+fn a_registry_comes_after_built_names_and_before_loaded_ones_and_may_be_away() {
+    const NAME: &str = "127.0.0.1:5000/team/app:1";
+    let lab = cluster(4, 3);
+    let registry = Registry::serve(&lab, None).unwrap();
+    let (manager, outsider) = (lab.host(1), lab.host(4));
+    load(outsider);
+    let pushed = make(outsider, IMAGE, NAME, 10);
+    run(outsider, &format!("image push {NAME}"));
+    let runs = |service: &str, node: usize| {
+        run(
+            manager,
+            &format!(
+                "service create -q --name {service} --no-resolve-image \
+                 --constraint node.hostname==h{node} {NAME}"
+            ),
+        );
+        run(lab.host(node), &format!("image inspect --format {{{{.Id}}}} {NAME}"))
+    };
+    load(manager);
+    run(manager, &format!("image tag {IMAGE} {NAME}"));
+    assert_eq!(runs("loaded", 2), pushed);
+    let built = make(manager, IMAGE, NAME, 10);
+    assert_eq!(runs("built", 2), built);
+    run(manager, &format!("image pull {NAME}"));
+    assert_eq!(runs("pulled", 2), pushed);
+
+    drop(registry);
+    // Without a task a node gets nothing that came from a registry.
+    wait_until("the spare copy to go", SHORT, || Ok(!has(lab.host(3), NAME))).unwrap();
+    lab.host(3).shoal(&["create", "--pull", "never", NAME]).unwrap().failure().unwrap();
+    assert!(!has(lab.host(3), &pushed));
+    assert_eq!(runs("away", 3), pushed);
+}
