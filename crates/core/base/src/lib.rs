@@ -8,6 +8,7 @@
 pub mod chain;
 pub mod id;
 pub mod path;
+pub mod percent;
 pub mod text;
 pub mod time;
 

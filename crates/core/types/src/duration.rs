@@ -34,6 +34,26 @@ pub fn parse_duration(text: &str) -> Result<Millis, String> {
     u64::try_from(nanos / MILLION).map(Millis).map_err(|_| format!("`{text}` is too long"))
 }
 
+/// Go's text of a duration: `1h30m0s`, `500ms`, `0s`.
+#[must_use]
+pub fn go_duration(length: Millis) -> String {
+    let (seconds, millis) = (length.0 / 1_000, length.0 % 1_000);
+    let (hours, minutes, rest) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
+    if seconds == 0 && millis > 0 {
+        return format!("{millis}ms");
+    }
+    let mut fraction = format!("{rest}.{millis:03}");
+    if millis == 0 {
+        fraction = rest.to_string();
+    }
+    let fraction = if millis == 0 { fraction } else { fraction.trim_end_matches('0').to_owned() };
+    match (hours, minutes) {
+        (0, 0) => format!("{fraction}s"),
+        (0, minutes) => format!("{minutes}m{fraction}s"),
+        (hours, minutes) => format!("{hours}h{minutes}m{fraction}s"),
+    }
+}
+
 /// Whole part and billionths of `12.5`; `None` when it is not a plain decimal.
 #[must_use]
 pub fn parse_decimal(text: &str) -> Option<(u64, u64)> {

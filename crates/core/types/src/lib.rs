@@ -57,7 +57,7 @@ pub use container::{
 pub use container_id::{container_id, container_id_of, endpoint_id, task_of_container};
 pub use data::{DataContent, DataFile, DataKind, DataSpec};
 pub use device::DeviceRequest;
-pub use duration::{parse_decimal, parse_duration};
+pub use duration::{go_duration, parse_decimal, parse_duration};
 pub use encryption::{
     EncryptionBackend, NetworkKey, NetworkKeys, NodeEncryption, OwnEncryption, PeerEncryption,
     encryption_port,

@@ -3,31 +3,13 @@
 //! Owns: docker's wording and rounding. Does not know: what is measured.
 //! Invariant: the same input gives the same text; the time is an argument.
 
+pub(crate) use types::go_duration;
 use base::{Millis, Timestamp};
 pub(crate) use engine::human_duration as duration;
 
 /// `About a minute`, `3 weeks`: how long ago `then` was.
 pub(crate) fn ago(now: Timestamp, then: Timestamp) -> String {
     format!("{} ago", duration(now.since(then)))
-}
-
-/// Go's text of a duration: `1h30m0s`, `500ms`, `0s`.
-pub(crate) fn go_duration(length: Millis) -> String {
-    let (seconds, millis) = (length.0 / 1_000, length.0 % 1_000);
-    let (hours, minutes, rest) = (seconds / 3_600, seconds / 60 % 60, seconds % 60);
-    if seconds == 0 && millis > 0 {
-        return format!("{millis}ms");
-    }
-    let mut fraction = format!("{rest}.{millis:03}");
-    if millis == 0 {
-        fraction = rest.to_string();
-    }
-    let fraction = if millis == 0 { fraction } else { fraction.trim_end_matches('0').to_owned() };
-    match (hours, minutes) {
-        (0, 0) => format!("{fraction}s"),
-        (0, minutes) => format!("{minutes}m{fraction}s"),
-        (hours, minutes) => format!("{hours}h{minutes}m{fraction}s"),
-    }
 }
 
 /// `4.26MB`: decimal units with three digits, as docker shows images.
