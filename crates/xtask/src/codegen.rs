@@ -1,4 +1,4 @@
-//! Rust code of the wire contract: `proto/*.proto` into `crates/shell/wire/src/generated`.
+//! Rust code of the wire contracts in `proto/`.
 //!
 //! Owns: the generator's options. The generated files are checked in, so a build needs neither
 //! protoc nor this crate.
@@ -13,13 +13,24 @@ use anyhow::{Context, Result, bail};
 
 use crate::{Mode, settle};
 
+/// Folders of `.proto` files, and of the code that is made of them.
+pub(crate) const TARGETS: [(&str, &str); 2] = [
+    ("proto", "crates/shell/wire/src/generated"),
+    ("proto/buildkit", "crates/shell/buildkit/src/generated"),
+];
+
 pub(crate) fn run(root: &Path, mode: Mode) -> Result<()> {
-    let folder = root.join("crates/shell/wire/src/generated");
-    let files = generate(&root.join("proto"))?;
+    TARGETS
+        .iter()
+        .try_for_each(|(protos, folder)| write(&root.join(protos), &root.join(folder), mode))
+}
+
+fn write(protos: &Path, folder: &Path, mode: Mode) -> Result<()> {
+    let files = generate(protos)?;
     for (name, text) in &files {
         settle(&folder.join(name), text, mode)?;
     }
-    for stale in stale(&folder, &files)? {
+    for stale in stale(folder, &files)? {
         if mode == Mode::Check {
             bail!("{} belongs to no .proto file", stale.display());
         }

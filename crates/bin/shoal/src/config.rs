@@ -37,6 +37,10 @@ struct File {
     cdi_spec_dirs: Option<Vec<PathBuf>>,
     /// `true` if managers may enter containers of this node, which is the default.
     remote_exec: Option<bool>,
+    /// Most that the build cache keeps, such as `20GB`.
+    build_cache_size: Option<String>,
+    /// `true` if builds may be allowed `RUN --security=insecure`.
+    build_insecure: Option<bool>,
     /// Cgroup below which all containers are.
     cgroup_parent: Option<PathBuf>,
     /// `lan` or `wan`: how soon a silent manager is taken for lost.
@@ -66,6 +70,7 @@ pub(crate) struct Config {
     pub registry_mirrors: Vec<String>,
     pub cdi_spec_dirs: Vec<PathBuf>,
     pub remote_exec: bool,
+    pub builds: builder::Config,
     pub cgroup_parent: PathBuf,
     pub raft_timing: store::Timing,
     pub encryption: EncryptionMode,
@@ -131,6 +136,7 @@ impl Config {
                 .cdi_spec_dirs
                 .unwrap_or_else(|| CDI_DIRS_DEFAULT.map(PathBuf::from).to_vec()),
             remote_exec: file.remote_exec.unwrap_or(true),
+            builds: builds(file.build_cache_size.as_deref(), file.build_insecure)?,
             cgroup_parent: file.cgroup_parent.unwrap_or_else(|| "/shoal".into()),
             raft_timing,
             encryption,
@@ -138,6 +144,17 @@ impl Config {
             api,
         })
     }
+}
+
+fn builds(cache_size: Option<&str>, insecure: Option<bool>) -> Result<builder::Config> {
+    let size = |text| {
+        types::parse_size(text)
+            .with_context(|| format!("build_cache_size: `{text}` is not a size like 20GB"))
+    };
+    Ok(builder::Config {
+        cache_bytes_max: cache_size.map(size).transpose()?,
+        allow_insecure: insecure.unwrap_or(false),
+    })
 }
 
 fn client_files(

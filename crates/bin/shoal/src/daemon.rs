@@ -52,29 +52,24 @@ async fn run(mut config: Config, kept: api::KeptSocket) -> Result<()> {
         version = BUILD.version,
         "daemon starts"
     );
-    let containers = ContainerRuntime::open(runtime::Options {
-        data_dir: config.data_dir.clone(),
-        run_dir: config.run_dir.clone(),
-        instance_id: instance.id.clone(),
-        binary: std::env::current_exe().context("cannot find this program")?,
-        cgroup_parent: config.cgroup_parent.clone(),
-        insecure_registries: config.insecure_registries.clone(),
-        registry_mirrors: config.registry_mirrors.clone(),
-        cdi_dirs: config.cdi_spec_dirs.clone(),
-    })
-    .await
-    .context("containers")?;
+    let containers =
+        ContainerRuntime::open(of_runtime(&config, &instance)?).await.context("containers")?;
+    let cache = builder::Cache::open(&containers, &config.data_dir, config.builds)
+        .await
+        .context("build cache")?;
+    let caching = tokio::spawn(Arc::clone(&cache).keep());
     let network = NodeNetwork::open(of_network(&config, &instance)).await?;
     let port = api::Port::bind(config.api.as_ref()).await?;
     let socket_path = config.run_dir.join(runtime::API_SOCKET);
     let listener = api::bind(&socket_path, kept)?;
     let is_kept = api::keep(&listener);
-    let remote_exec = config.remote_exec;
+    let (remote_exec, builds) = (config.remote_exec, config.builds);
     let node = Node::new(of_node(config, &instance), id_source()?, containers, network);
     let node = Arc::new(node);
     let (stop_keeping, keeping) = node.keep_networks();
     let keeper = keeper::Keeper::open(Arc::clone(&node)).await.context("standalone containers")?;
-    let server = api::Server::new(keeper.clone(), remote_exec);
+    let builder = builder::Builder::new(keeper.clone(), Arc::clone(&cache), builds);
+    let server = api::Server::new(keeper.clone(), builder, remote_exec);
     server.answer_managers();
     let describing = tokio::spawn(Arc::clone(&node).keep_described());
     let measuring =
@@ -101,12 +96,27 @@ async fn run(mut config: Config, kept: api::KeptSocket) -> Result<()> {
     if let Some(serving) = serving_port {
         serving.abort();
     }
+    caching.abort();
+    cache.tidy().await;
     node.release_all().await;
     if !is_kept {
         let _ = std::fs::remove_file(&socket_path);
     }
     drop(instance);
     Ok(())
+}
+
+fn of_runtime(config: &Config, instance: &Instance) -> Result<runtime::Options> {
+    Ok(runtime::Options {
+        data_dir: config.data_dir.clone(),
+        run_dir: config.run_dir.clone(),
+        instance_id: instance.id.clone(),
+        binary: std::env::current_exe().context("cannot find this program")?,
+        cgroup_parent: config.cgroup_parent.clone(),
+        insecure_registries: config.insecure_registries.clone(),
+        registry_mirrors: config.registry_mirrors.clone(),
+        cdi_dirs: config.cdi_spec_dirs.clone(),
+    })
 }
 
 fn of_network(config: &Config, instance: &Instance) -> node_network::Options {

@@ -41,4 +41,3 @@ pub fn decoded(text: &str) -> String {
         Cow::Owned(_) => text.to_owned(),
     }
 }
-

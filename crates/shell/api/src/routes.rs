@@ -14,6 +14,7 @@ use crate::router::At::{Both, Container, Here, Leader, Read, Write};
 use crate::router::Table;
 use cluster::{check, containers as remote, data_files, explain, logs, nodes, services, settings};
 use cluster::{networks as shared, tasks};
+use node::builds;
 use node::containers::{attach, commands, inspect, list, logs as output};
 use node::{events, images, inside, layers, membership, networks, space, system, volumes};
 
@@ -35,7 +36,10 @@ fn of_node(table: Table) -> Table {
         .on(POST, "/auth", Here, View, system::auth)
         .on(GET, "/system/df", Here, View, space::disk_usage)
         .on(GET, "/plugins", Here, View, system::no_plugins)
-        .on(POST, "/build/prune", Here, Admin, system::nothing_pruned)
+        .on(POST, "/build/prune", Here, Admin, builds::prune)
+        .on(POST, "/build", Here, Admin, builds::classic::build)
+        .on(POST, "/grpc", Here, Admin, builds::grpc)
+        .on(POST, "/session", Here, Admin, builds::session)
         .on(POST, "/swarm/init", Here, Admin, membership::init)
         .on(POST, "/swarm/join", Here, Admin, membership::join)
         .on(POST, "/swarm/leave", Here, Admin, membership::leave)

@@ -20,6 +20,7 @@ use tracing::Instrument as _;
 use types::{Caller, ErrorCode, Fault, NodeId, Right};
 
 use crate::router::{At, Found, Table};
+use crate::routes::node::builds::Builds;
 use crate::routes::{exec, for_services, table};
 use crate::{caller, cluster, first_release};
 
@@ -32,6 +33,7 @@ pub struct Server(Arc<Shared>);
 
 struct Shared {
     keeper: Keeper,
+    builds: Builds,
     table: Table,
     /// Managers may enter containers of this node.
     remote_exec: bool,
@@ -51,9 +53,15 @@ enum From {
 
 impl Server {
     #[must_use]
-    pub fn new(keeper: Keeper, remote_exec: bool) -> Self {
+    pub fn new(keeper: Keeper, builder: builder::Builder, remote_exec: bool) -> Self {
         let numbers = Mutex::new(keeper.node().id_source());
-        Self(Arc::new(Shared { keeper, table: table(), remote_exec, numbers }))
+        Self(Arc::new(Shared {
+            keeper,
+            builds: Builds::new(builder),
+            table: table(),
+            remote_exec,
+            numbers,
+        }))
     }
 
     pub(crate) fn node(&self) -> &Arc<Node> {
@@ -62,6 +70,10 @@ impl Server {
 
     pub(crate) fn keeper(&self) -> &Keeper {
         &self.0.keeper
+    }
+
+    pub(crate) fn builds(&self) -> &Builds {
+        &self.0.builds
     }
 
     pub(crate) fn downgrade(&self) -> WeakServer {

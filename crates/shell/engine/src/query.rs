@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use base::Timestamp;
 pub(crate) use base::percent::decoded;
 pub use base::percent::escaped;
-use base::Timestamp;
 use serde_json::Value;
 use types::{ErrorCode, Fault, Labels};
 

@@ -31,6 +31,11 @@ pub struct StandaloneNetwork {
 }
 
 impl NodeNetwork {
+    /// The address that `host-gateway` stands for.
+    pub fn host_gateway(&self) -> std::net::Ipv4Addr {
+        self.path.host_gateway()
+    }
+
     /// The standalone container with this id, if it is attached.
     pub fn standalone(&self, id: &str) -> Option<LocalContainer> {
         self.path.container(id).filter(|container| container.standalone)

@@ -23,7 +23,7 @@ use crate::image::reference::parse_name;
 use crate::image::store::ImageStore;
 use crate::image::store::layers::{Loose, places};
 use crate::image::tree::write_own_layer;
-use crate::image::{DOCUMENT_BYTES_MAX, ImageConfig, StoredImage, instructions};
+use crate::image::{DOCUMENT_BYTES_MAX, ImageConfig, StoredImage};
 use crate::sweep::{keep_layers, sweep_later};
 use crate::{ContainerRuntime, now_ms};
 
@@ -131,7 +131,7 @@ impl Draft {
         };
         let references = new.reference.iter().map(tagged).collect::<Result<_, _>>()?;
         let mut config = new.config.as_object().cloned().unwrap_or_default();
-        instructions::apply(&mut config, &new.changes)
+        dockerfile::apply_changes(&mut config, &new.changes)
             .map_err(|problem| invalid("changes", problem))?;
         let empty = [Value::Null, json!(""), json!(false), json!([]), json!({})];
         config.retain(|key, value| CONFIG_FIELDS.contains(&key.as_str()) && !empty.contains(value));

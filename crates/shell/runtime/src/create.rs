@@ -191,7 +191,7 @@ pub(crate) fn check_id(id: &str) -> Result<(), RuntimeError> {
 }
 
 /// Docker's default is the beginning of the id.
-fn with_hostname(config: &ContainerConfig) -> Result<ContainerConfig, RuntimeError> {
+pub(crate) fn with_hostname(config: &ContainerConfig) -> Result<ContainerConfig, RuntimeError> {
     let mut config = config.clone();
     if config.spec.hostname.is_empty() {
         config.spec.hostname = config.id.chars().take(12).collect();

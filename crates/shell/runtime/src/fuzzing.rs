@@ -54,7 +54,7 @@ pub fn image_documents(bytes: &[u8]) {
 /// Bytes as the Dockerfile lines of `commit --change`.
 pub fn image_changes(bytes: &[u8]) {
     let changes = [String::from_utf8_lossy(bytes).into_owned()];
-    drop(crate::image::instructions::apply(&mut serde_json::Map::new(), &changes));
+    drop(dockerfile::apply_changes(&mut serde_json::Map::new(), &changes));
 }
 
 /// A text as what a user names an image by.

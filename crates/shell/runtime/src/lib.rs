@@ -10,6 +10,7 @@
 
 mod apparmor;
 mod binary;
+pub mod build;
 mod capability;
 mod cdi;
 mod commit;
@@ -142,6 +143,7 @@ struct Inner {
     events: Events,
     features: OnceLock<HostFeatures>,
     sweeping: sweep::Turns,
+    pins: build::Pins,
     view: DockersView,
     containers: RwLock<BTreeMap<String, Arc<Container>>>,
     /// Compiled filters by capabilities.
@@ -244,6 +246,7 @@ impl Inner {
             boot_id,
             store,
             sweeping: sweep::Turns::default(),
+            pins: build::Pins::default(),
             view,
             containers: RwLock::default(),
             filters: Mutex::default(),
@@ -425,9 +428,10 @@ impl Inner {
         all.iter().find(has).map(|container| container.record.id.clone())
     }
 
-    /// Layers that containers need even when their image is gone.
+    /// Layers that containers and builds need even when their image is gone.
     fn held_layers(&self) -> BTreeSet<String> {
-        self.all_containers().iter().flat_map(|c| c.record.layers.iter().cloned()).collect()
+        let all = self.all_containers();
+        all.iter().flat_map(|c| c.record.layers.iter().cloned()).chain(self.pins.held()).collect()
     }
 }
 

@@ -58,7 +58,7 @@ pub(crate) async fn start(
     started.await.map_err(|_| refused(step, "the starting task ended"))?
 }
 
-async fn launch(
+pub(crate) async fn launch(
     container: &Arc<Container>,
     binary: &Arc<ShimBinary>,
     readers: usize,
@@ -106,7 +106,7 @@ pub(crate) async fn stop(container: &Arc<Container>, grace: Millis) -> Result<()
 }
 
 /// Kills everything; returns when the end is known.
-async fn kill(container: &Arc<Container>) -> Result<(), RuntimeError> {
+pub(crate) async fn kill(container: &Arc<Container>) -> Result<(), RuntimeError> {
     container.request(Request::KillAll).await;
     container.thaw()?;
     let ended = container.wait_for(Phase::has_ended);

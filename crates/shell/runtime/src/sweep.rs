@@ -74,10 +74,18 @@ pub(crate) fn sweep_later(inner: &Arc<Inner>) {
 fn look_later(inner: &Arc<Inner>) {
     let Ok(handle) = tokio::runtime::Handle::try_current() else { return };
     let inner = Arc::clone(inner);
-    handle.spawn_blocking(move || {
-        inner.sweeping.look_if_due(|| sweep(&inner));
-        inner.store.empty_trash();
-    });
+    handle.spawn_blocking(move || look(&inner));
+}
+
+/// As [`sweep_later`], on this thread.
+pub(crate) fn sweep_now(inner: &Inner) {
+    inner.sweeping.ask();
+    look(inner);
+}
+
+fn look(inner: &Inner) {
+    inner.sweeping.look_if_due(|| sweep(inner));
+    inner.store.empty_trash();
 }
 
 fn sweep(inner: &Inner) {

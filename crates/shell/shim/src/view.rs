@@ -42,8 +42,19 @@ impl View {
         if scope == Scope::Layer && !dir.join(files::SPACE).exists() {
             return Ok(Self { root: Root::open(&dir.join("upper"))?, _namespace: None });
         }
+        Self::mounted(|| mount_scope(dir, scope))
+    }
+
+    /// Mounts the layers of `launch` for writing to the upper directory in `dir`. Blocks.
+    pub fn of_layers(dir: &Path, launch: &Launch) -> io::Result<Self> {
+        // The root alone keeps its mount. The namespace would keep all others of the host, too.
+        Self::mounted(|| mount_overlay(launch, dir, dir))
+            .map(|view| Self { _namespace: None, ..view })
+    }
+
+    fn mounted(mount: impl FnOnce() -> io::Result<PathBuf> + Send) -> io::Result<Self> {
         in_own_mounts(|| {
-            let root = Root::open(&mount_scope(dir, scope)?)?;
+            let root = Root::open(&mount()?)?;
             Ok(Self { root, _namespace: Some(File::open("/proc/thread-self/ns/mnt")?) })
         })
     }

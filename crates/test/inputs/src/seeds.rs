@@ -55,6 +55,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
     let texts = |texts: &[&str]| texts.iter().map(|text| text.as_bytes().to_vec()).collect();
     match target {
         "api_body" => texts(&API_BODIES),
+        "dockerfile" => texts(&DOCKERFILES),
         "compose_file" => texts(&[COMPOSE_FILE]),
         "container_request" => texts(&[CONTAINER_REQUEST]),
         "api_query" => texts(&API_QUERIES),
@@ -431,6 +432,12 @@ const CONTAINER_REQUEST: &str = r#"{"Image":"a","Cmd":"sh","StopSignal":"RTMIN+3
 "Tmpfs":{"/t":"size=1m"},"CpusetCpus":"0-1,3","PublishAllPorts":true,"Memory":67108864,
 "PortBindings":{"80/tcp":[{"HostIp":"::1","HostPort":"80-90"}]},"SecurityOpt":["label:disable"]},
 "NetworkingConfig":{"EndpointsConfig":{"n":{"MacAddress":"02:00:00:00:00:01","Links":["a:b"]}}}}"#;
+
+const DOCKERFILES: [&str; 3] = [
+    "# escape=`\nARG A=é/b.c\nFROM scratch AS a\nARG A\nENV B=${A##*/} `\n C=${A//?./x}${A%.*}",
+    "FROM scratch AS a\nONBUILD COPY --parents --chmod=u+x a/./**/[b-c] <<-E /\n\t$A\nE\nFROM a",
+    "FROM scratch\nADD http://h/a.git?tag=b /\nRUN --mount=type=cache,dst=/c,uid=1 <<'E'\n#!a\nE",
+];
 
 const COMPOSE_FILE: &str = "export A='1'\nB=\"$A\\n\" # b\0services:
   a: &a {image: '${A:-b}', ports: ['1-2:3-4/udp'], volumes: ['./a:/b:ro'], command: a 'b c'}

@@ -27,6 +27,7 @@ pub struct Target {
 /// All of them.
 pub const TARGETS: [Target; 30] = [
     Target { name: "api_body", run: api_body },
+    Target { name: "dockerfile", run: dockerfile },
     Target { name: "compose_file", run: compose_file },
     Target { name: "container_request", run: container_request },
     Target { name: "api_query", run: api_query },
@@ -98,6 +99,24 @@ fn compose_file(bytes: &[u8]) {
         };
         drop(compose::container::request(&project, service, replica, &read));
         drop(compose::stack::service(&project, name, &read));
+    }
+}
+
+/// The same bytes as a Dockerfile and as its ignore file. Inputs stand before their steps.
+fn dockerfile(bytes: &[u8]) {
+    use dockerfile::{Decision, Dockerfile, Facts, Options, Patterns, decide, parse_ignore_file};
+    let (options, mut checks) = (Options::default(), dockerfile::Checks::default());
+    let ignored = Patterns::new(&parse_ignore_file(bytes)).unwrap_or_default();
+    let Ok(file) = Dockerfile::parse(&String::from_utf8_lossy(bytes), &options.args, &mut checks)
+    else {
+        return;
+    };
+    if let Ok(Decision::Plan(plan)) =
+        decide(&file, &options, &Facts { ignored, ..Facts::default() }, &mut checks)
+    {
+        for (at, step) in plan.steps.iter().enumerate() {
+            assert!(step.work.inputs().iter().all(|input| *input < at));
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use super::lexer::blank;
 
 /// Everything that breaks a rule in the file `path` with the content `text`.
 pub(crate) fn check(path: &Path, text: &str) -> Vec<Finding> {
-    if path.starts_with(GENERATED) {
+    if crate::codegen::TARGETS.iter().any(|(_, folder)| path.starts_with(folder)) {
         return Vec::new();
     }
     let source = Source::new(path, text);
@@ -192,7 +192,6 @@ const FILE_LINES_MAX: usize = 600;
 const FUNCTION_LINES_MAX: usize = 70;
 /// A table of cases may be longer than code, within reason.
 const TEST_LINES_MAX: usize = 140;
-const GENERATED: &str = "crates/shell/wire/src/generated";
 /// The only crates that may call into the kernel or C directly.
 const UNSAFE_ALLOWED: &[&str] =
     &["crates/shell/runtime", "crates/shell/shim", "crates/shell/datapath", "crates/shell/tunnel"];

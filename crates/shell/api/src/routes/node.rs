@@ -3,6 +3,7 @@
 //! Owns: what they share. Does not know: the table.
 //! Invariant: a change is carried through though its caller goes away.
 
+pub(crate) mod builds;
 pub(crate) mod containers;
 pub(crate) mod events;
 pub(crate) mod exec;

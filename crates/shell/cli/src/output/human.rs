@@ -3,9 +3,9 @@
 //! Owns: docker's wording and rounding. Does not know: what is measured.
 //! Invariant: the same input gives the same text; the time is an argument.
 
-pub(crate) use types::go_duration;
-use base::{Millis, Timestamp};
+use base::Timestamp;
 pub(crate) use engine::human_duration as duration;
+pub(crate) use types::go_duration;
 
 /// `About a minute`, `3 weeks`: how long ago `then` was.
 pub(crate) fn ago(now: Timestamp, then: Timestamp) -> String {
@@ -107,6 +107,8 @@ fn number(digits: &[u8]) -> (usize, &[u8]) {
 #[cfg(test)]
 mod tests {
     use std::cmp::Ordering;
+
+    use base::Millis;
 
     use super::*;
 

@@ -4,14 +4,25 @@
 //! Does not know: who listens.
 //! Invariant: first the facts show a change, then its event is told, then those who wait wake.
 
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError, Weak};
 
 use shim::proto::HealthReport;
 
 use super::{Container, Phase};
+use crate::Inner;
 use crate::events::{ContainerEvent, RuntimeEvent};
+use crate::record::ContainerRecord;
 
 impl Container {
+    /// The container of a build step, of which no event is told.
+    pub(crate) fn unlisted(inner: &Arc<Inner>, record: ContainerRecord) -> Self {
+        Self {
+            runtime: Weak::new(),
+            features: 1.into(),
+            ..Self::new(inner, record, Phase::Created)
+        }
+    }
+
     pub(crate) fn tell(&self, event: ContainerEvent) {
         if let Some(inner) = self.runtime.upgrade() {
             inner.events.tell(|| RuntimeEvent::Container(Box::new(inner.facts(self)), event));

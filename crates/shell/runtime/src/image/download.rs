@@ -1,14 +1,15 @@
-//! A file from a web server, to be imported as an image.
+//! A file from a web server, for an import or a build.
 //!
 //! Owns: the request. Does not know: what the file holds.
 //! Invariant: TLS is always checked, also behind a redirection from plain HTTP.
 
 use std::io;
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
 use ports::runtime::{BoxStream, RuntimeError};
-use reqwest::Url;
+use reqwest::{Url, header};
 
 use super::reach::{Line, Way};
 use crate::ContainerRuntime;
@@ -17,7 +18,16 @@ use crate::fail::{failed, invalid, refused};
 impl ContainerRuntime {
     /// The body of the answer to a GET of `url`; without a scheme that is HTTP.
     pub async fn download(&self, url: &str) -> Result<BoxStream<io::Result<Bytes>>, RuntimeError> {
-        let step = "download the archive";
+        Ok(self.download_with(url, None).await?.0)
+    }
+
+    /// The same with an `Authorization` header, and with the time of the file's last change.
+    pub async fn download_with(
+        &self,
+        url: &str,
+        authorization: Option<String>,
+    ) -> Result<(BoxStream<io::Result<Bytes>>, Option<SystemTime>), RuntimeError> {
+        let step = "download the file";
         let whole = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
         let url = Url::parse(&whole).map_err(|error| invalid("fromSrc", error.to_string()))?;
         if !matches!(url.scheme(), "http" | "https") {
@@ -32,10 +42,17 @@ impl ContainerRuntime {
             Err(_) if url.scheme() == "http" => Line::new(host, Way::Plain)?.faithful,
             line => line?.free,
         };
-        let answer = client.get(url).send().await.map_err(|error| failed(step, &error))?;
+        let mut request = client.get(url);
+        if let Some(value) = authorization {
+            request = request.header(header::AUTHORIZATION, value);
+        }
+        let answer = request.send().await.map_err(|error| failed(step, &error))?;
         if !answer.status().is_success() {
             return Err(refused(step, format!("the server answers {}", answer.status())));
         }
-        Ok(Box::pin(answer.bytes_stream().map_err(io::Error::other)))
+        let modified = answer.headers().get(header::LAST_MODIFIED);
+        let modified =
+            modified.and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
+        Ok((Box::pin(answer.bytes_stream().map_err(io::Error::other)), modified))
     }
 }

@@ -19,6 +19,7 @@ use shim::rootfs::Root;
 
 use super::compression::decompress;
 use super::files::{Attributes, find_at, is_dir, remove, set_modified};
+use super::room::Room;
 use super::tape::{Entry, Kind, Source, Tape};
 use super::unpack::{attributes, bad, clean_path, make_node, modified};
 
@@ -30,13 +31,46 @@ pub(crate) fn extract(
     base: &Path,
     owner: Option<(u32, u32)>,
 ) -> io::Result<()> {
+    extract_with(archive, (root, base), owner, FileLocation::check)
+}
+
+/// Unpacks an archive as ADD does: an entry replaces whatever has its name, but for a directory
+/// that meets a directory. Links are followed as if `dir` were the root. Blocks.
+pub fn unpack_archive(archive: &Path, dir: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
+    let mut room = Room::new(dir);
+    let clear = |into: &FileLocation, entry: &Entry, _: &Path| {
+        room.take(entry.stored)?;
+        match find_at(&into.parent, &into.name)? {
+            Some((_, stat)) if is_dir(&stat) && entry.kind == Kind::Directory => Ok(()),
+            _ => remove(&into.parent, &into.name),
+        }
+    };
+    extract_with(File::open(archive)?, (&Root::open(dir)?, Path::new("")), owner, clear)
+}
+
+/// `true` if a plain file begins with an entry of a tar archive, compressed or not. Blocks.
+#[must_use]
+pub fn is_archive(path: &Path) -> bool {
+    matches!(
+        File::open(path).and_then(decompress).and_then(|plain| Tape::new(plain).next()),
+        Ok(Some(_))
+    )
+}
+
+/// `clear` makes room for an entry, or refuses it.
+fn extract_with(
+    archive: impl Read + 'static,
+    (root, base): (&Root, &Path),
+    owner: Option<(u32, u32)>,
+    mut clear: impl FnMut(&FileLocation, &Entry, &Path) -> io::Result<()>,
+) -> io::Result<()> {
     let mut tape = Tape::new(decompress(archive)?);
     // Set last, because making files inside changes them.
     let mut times = BTreeMap::new();
     while let Some(entry) = tape.next()? {
         let Some(path) = place(base, &entry.path)? else { continue };
         let into = FileLocation::of(root, &path)?;
-        into.check(&entry, &path)?;
+        clear(&into, &entry, &path)?;
         make(root, base, &into, &entry, &mut tape)?;
         if entry.kind == Kind::Link {
             continue;

@@ -1,19 +1,21 @@
-//! The init layer, which lies between the image and the own layer of a standalone container.
+//! The init layer, which lies between the image and the own layer of a standalone container
+//! or a build step.
 //!
 //! Owns: the mount points that every container needs, `/etc/mtab` and `/.dockerenv`.
 //! Does not know: what is mounted there.
 //! Invariant: a start changes nothing in the container's own layer for these, so that neither its
 //! differences nor an image made of it show them.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use nix::sys::stat::SFlag;
-use shim::rootfs::resolve;
+use shim::rootfs::{Root, resolve};
 
 use super::below::Below;
 use super::files::{Attributes, is_dir, kind, link_target, make_plain_dir};
@@ -69,12 +71,50 @@ impl Lower {
         Self::open(store, layers, init)
     }
 
-    /// Follows links as the container would.
-    pub(crate) fn kind(&self, path: &Path) -> io::Result<PathKind> {
-        let path = resolve(path, |path| {
+    /// Makes the directory `init` with those of the mount points that the layers lack.
+    pub(crate) fn make_mount_points(
+        store: &ImageStore,
+        layers: &[String],
+        init: &Path,
+        points: &[(PathBuf, PathKind)],
+    ) -> io::Result<()> {
+        let (image, mut parents) = (Self::open(store, layers, init)?, BTreeSet::new());
+        fs::create_dir(init)?;
+        let (top, root): (OwnedFd, _) = (File::open(init)?.into(), Root::open(init)?);
+        for (target, wanted) in points {
+            let path = image.resolve(target)?;
+            let kinds =
+                path.ancestors().map(|path| image.kind(path)).collect::<io::Result<Vec<_>>>()?;
+            // Below a file the mount itself fails, and says why.
+            if kinds[0] != PathKind::Missing || kinds.contains(&PathKind::Other) {
+                continue;
+            }
+            match wanted {
+                PathKind::Directory => drop(root.open_or_make_dir(&path)?),
+                _ => root.ensure_file(&path)?,
+            }
+            parents.extend(path.ancestors().map(Path::to_owned));
+        }
+        for path in parents {
+            if let Some((fd, stat)) = image.0.find(&path)? {
+                Attributes::read(&fd, &stat)?.write(&top, path.as_os_str())?;
+            } else if init.join(&path).is_dir() {
+                fs::set_permissions(init.join(path), fs::Permissions::from_mode(0o755))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
+        resolve(path, |path| {
             let link = self.0.find(path)?.filter(|(_, stat)| kind(stat) == SFlag::S_IFLNK);
             link.map(|(fd, _)| link_target(&fd)).transpose()
-        })?;
+        })
+    }
+
+    /// Follows links as the container would.
+    pub(crate) fn kind(&self, path: &Path) -> io::Result<PathKind> {
+        let path = self.resolve(path)?;
         Ok(match self.0.find(&path)? {
             Some((_, stat)) if !is_dir(&stat) => PathKind::Other,
             None if path.file_name().is_some() => PathKind::Missing,

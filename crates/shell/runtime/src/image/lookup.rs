@@ -34,6 +34,24 @@ pub(crate) async fn look_up(
     ask(&session).await
 }
 
+/// Returns the configuration of an image's variant for this machine.
+pub(crate) async fn config(
+    reference: &str,
+    auth: Option<RegistryAuth>,
+    ways: &Ways<'_>,
+) -> Result<Vec<u8>, RuntimeError> {
+    let name = parse_name(reference)?;
+    let fetch = |session: Session| async move {
+        session.document(&session.manifest().await?.0.config).await
+    };
+    for session in ways.mirrors(&name, reference) {
+        if let Ok(found) = fetch(session).await {
+            return Ok(found);
+        }
+    }
+    fetch(Session::new(&name, reference, auth, ways.insecure)).await
+}
+
 async fn ask(session: &Session) -> Result<RemoteImage, RuntimeError> {
     let (bytes, digest) = session.manifest_bytes(&session.reference).await?;
     let size = bytes.len() as u64;

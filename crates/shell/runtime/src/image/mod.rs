@@ -15,7 +15,6 @@ pub(crate) mod download;
 pub(crate) mod extract;
 mod files;
 pub(crate) mod init;
-pub(crate) mod instructions;
 pub(crate) mod login;
 pub(crate) mod lookup;
 pub(crate) mod manifest;
@@ -36,7 +35,6 @@ mod tape;
 pub(crate) mod tree;
 pub(crate) mod trust;
 pub(crate) mod unpack;
-mod words;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -127,7 +127,7 @@ async fn pull_from(
 
 impl Session {
     /// The manifest for this machine and the digest of the one that was asked for.
-    async fn manifest(&self) -> Result<(Manifest, String), RuntimeError> {
+    pub(super) async fn manifest(&self) -> Result<(Manifest, String), RuntimeError> {
         let (mut bytes, digest) = self.manifest_bytes(&self.reference).await?;
         if let Some(wanted) = self.digest()
             && wanted != digest

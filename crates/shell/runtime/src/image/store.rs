@@ -9,7 +9,7 @@ pub(crate) mod archives;
 pub(crate) mod layers;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
@@ -114,11 +114,7 @@ impl ImageStore {
 
     /// Records an image whose layers are all there. References it takes are lost to other images.
     pub(crate) fn add_image(&self, image: StoredImage) -> Result<StoredImage, RuntimeError> {
-        let dir = self.layers_dir();
-        // One for all layers: without it a power cut leaves empty files under a good name.
-        File::open(&dir)
-            .and_then(|dir| nix::unistd::syncfs(&dir).map_err(io::Error::from))
-            .map_err(io_failed("sync the layers", &dir))?;
+        self.sync_files()?;
         let _change = self.change();
         let mut known = self.known();
         let mut changed = vec![known.merge(image)];

@@ -8,13 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engine::object::ImageSummary;
 use engine::{Answer, ApiRequest};
-use keeper::Keeper;
 use membership::Node;
 use serde_json::{Value, json};
 use types::{ErrorCode, Fault};
 
 use super::fault;
-use super::{containers, images, volumes};
+use super::{builds, containers, images, volumes};
+use crate::server::Server;
 
 /// The layers of images, each with its bytes.
 pub(crate) type Layers = BTreeMap<String, Vec<(String, u64)>>;
@@ -22,8 +22,8 @@ pub(crate) type Layers = BTreeMap<String, Vec<(String, u64)>>;
 /// Docker's words for what can be asked for.
 const KINDS: [&str; 4] = ["container", "image", "volume", "build-cache"];
 
-pub(crate) async fn disk_usage(keeper: Keeper, request: ApiRequest) -> Answer {
-    let node = keeper.node();
+pub(crate) async fn disk_usage(server: Server, request: ApiRequest) -> Answer {
+    let node = server.node();
     let wanted: Vec<&str> = request.query.all("type").collect();
     if let Some(kind) = wanted.iter().find(|kind| !KINDS.contains(kind)) {
         let fault = Fault::new(ErrorCode::Invalid, format!("unknown object type: {kind}"));
@@ -46,7 +46,7 @@ pub(crate) async fn disk_usage(keeper: Keeper, request: ApiRequest) -> Answer {
         form.add(&mut shown, "Image", json!(images), usage);
     }
     if wants("container") {
-        let all = containers::list::with_sizes(&keeper).await;
+        let all = containers::list::with_sizes(server.keeper()).await;
         let mut usage = Usage::default();
         for (one, is_active) in &all {
             usage.add(one["SizeRw"].as_u64().unwrap_or(0), *is_active);
@@ -59,7 +59,10 @@ pub(crate) async fn disk_usage(keeper: Keeper, request: ApiRequest) -> Answer {
         form.add(&mut shown, "Volume", json!(all), usage);
     }
     if wants("build-cache") {
-        form.add(&mut shown, "BuildCache", json!([]), Usage::default());
+        let (all, mut usage) = (server.builds().usage().await?, Usage::default());
+        all.iter()
+            .for_each(|one| usage.add(if one.shared { 0 } else { one.size as u64 }, one.in_use));
+        form.add(&mut shown, "BuildCache", all.iter().map(builds::shown).collect(), usage);
     }
     Ok(engine::json(&shown))
 }

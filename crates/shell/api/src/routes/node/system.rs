@@ -44,7 +44,7 @@ pub(crate) async fn ping(node: Arc<Node>, _: ApiRequest) -> Answer {
     let mut response = engine::text("OK");
     let headers = response.headers_mut();
     headers.insert("swarm", HeaderValue::from_static(swarm));
-    headers.insert("builder-version", HeaderValue::from_static("1"));
+    headers.insert("builder-version", HeaderValue::from_static("2"));
     let never = HeaderValue::from_static("no-cache, no-store, must-revalidate");
     headers.insert(http::header::CACHE_CONTROL, never);
     headers.insert(http::header::PRAGMA, HeaderValue::from_static("no-cache"));
@@ -226,10 +226,4 @@ pub(crate) async fn auth(node: Arc<Node>, mut request: ApiRequest) -> Answer {
 
 pub(crate) async fn no_plugins(_: Arc<Node>, _: ApiRequest) -> Answer {
     Ok(engine::json(&json!([])))
-}
-
-/// `docker system prune` asks for each kind. Containers of tasks are the cluster's to remove.
-pub(crate) async fn nothing_pruned(_: Arc<Node>, request: ApiRequest) -> Answer {
-    let report = json!({ "CachesDeleted": null, "SpaceReclaimed": 0 });
-    Ok(engine::pruned(&request, &[], &report))
 }

@@ -172,6 +172,33 @@ impl ImageStore {
         Ok(measure.finish().0)
     }
 
+    /// Takes the upper directory of an overlay as a layer, and answers its digest too.
+    pub(crate) fn adopt(&self, upper: &Path) -> Result<(Loose, String), RuntimeError> {
+        let (ingest, trash, bytes) =
+            (self.ingest_path()?, self.trash_dir(), crate::facts::bytes_below(upper));
+        let loose = Loose { ingest, trash, needs: Needs::default(), bytes, held: None };
+        let (files, mut measure) = (loose.ingest.join(FILES_DIR), Measure::default());
+        fs::rename(upper, &files)
+            .and_then(|()| write_layer(&files, &mut measure))
+            .map_err(io_failed("keep a layer", &self.data_dir))?;
+        Ok((loose, measure.finish().0))
+    }
+
+    /// Syncs and records the layers that have a name.
+    pub(crate) fn sync_layers(&self) -> Result<(), RuntimeError> {
+        self.sync_files()?;
+        let _change = self.change();
+        self.write(&[], &[], &self.known().layers)
+    }
+
+    /// One sync for all layers: without it a power cut leaves empty files under a good name.
+    pub(super) fn sync_files(&self) -> Result<(), RuntimeError> {
+        let dir = self.layers_dir();
+        fs::File::open(&dir)
+            .and_then(|dir| nix::unistd::syncfs(&dir).map_err(io::Error::from))
+            .map_err(io_failed("sync the layers", &dir))
+    }
+
     /// Bytes of these layers together.
     pub(crate) fn size_of(&self, layers: &[String]) -> u64 {
         let known = self.known();
@@ -210,8 +237,10 @@ impl ImageStore {
         let step = io_failed("keep a layer", &target);
         self.make_link(name).map_err(&step)?;
         // Somebody else may have been faster.
-        if !target.exists() {
-            fs::rename(&loose.ingest, &target).map_err(&step)?;
+        if let Err(error) = fs::rename(&loose.ingest, &target)
+            && !target.exists()
+        {
+            return Err(step(error));
         }
         self.known().layers.insert(name.to_owned(), loose.bytes);
         Ok(StoredLayer { name: name.to_owned(), bytes: loose.bytes })

@@ -1,0 +1,70 @@
+//! Errors in a Dockerfile.
+//!
+//! Owns: their place, and the suggestion of a known word. Does not know: how they are shown.
+
+use std::fmt;
+
+/// First and last line of an instruction, counted from 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Lines {
+    pub first: u32,
+    pub last: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Error {
+    pub message: String,
+    pub lines: Option<Lines>,
+}
+
+impl Lines {
+    pub(crate) fn one(line: u32) -> Self {
+        Self { first: line, last: line }
+    }
+
+    pub(crate) fn error(self, message: impl Into<String>) -> Error {
+        Error { message: message.into(), lines: (self.first > 0).then_some(self) }
+    }
+}
+
+impl Error {
+    /// Gives it a place unless it has one.
+    pub(crate) fn at(self, lines: Lines) -> Self {
+        Self { lines: self.lines.or(Some(lines)), ..self }
+    }
+}
+
+impl From<String> for Error {
+    fn from(message: String) -> Self {
+        Self { message, lines: None }
+    }
+}
+
+impl From<&str> for Error {
+    fn from(message: &str) -> Self {
+        message.to_owned().into()
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Error {}
+
+/// ` (did you mean X?)` for the nearest known word, or nothing. `sign` goes before the word.
+pub(crate) fn suggestion<'a>(
+    word: &str,
+    sign: &str,
+    known: impl IntoIterator<Item = &'a str>,
+) -> String {
+    let near = |other: &&str| word.len().max(other.len()) <= WORD_BYTES_MAX && *other != word;
+    let all = known.into_iter().filter(near).map(|other| (strsim::levenshtein(word, other), other));
+    let nearest = all.filter(|(distance, _)| *distance < 3).min_by_key(|(distance, _)| *distance);
+    nearest.map(|(_, other)| format!(" (did you mean {sign}{other}?)")).unwrap_or_default()
+}
+
+/// The distance of two words takes the product of their lengths.
+const WORD_BYTES_MAX: usize = 64;

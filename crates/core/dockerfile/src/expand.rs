@@ -1,0 +1,239 @@
+//! Quotes, escapes and variables in the words of an instruction.
+//!
+//! Owns: `$a`, `${a}` and its modifiers `- + ? # % /`. Does not know: instructions.
+//! Invariant: the value of a variable is never read as quotes or variables again.
+
+use std::collections::BTreeSet;
+use std::iter::Peekable;
+use std::str::Chars;
+
+use crate::glob::Glob;
+
+/// Variables in the order of their first definition.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Variables(Vec<(String, String)>);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Style {
+    Word,
+    /// Quotes are text.
+    Heredoc,
+    /// For the name of a step: only known variables are replaced.
+    Display,
+}
+
+impl Variables {
+    pub(crate) fn of(entries: &[String]) -> Self {
+        let pairs = entries.iter().map(|entry| entry.split_once('=').unwrap_or((entry, "")));
+        Self(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.0.iter().rfind(|(known, _)| known == name).map(|(_, value)| value.as_str())
+    }
+
+    pub(crate) fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
+        match self.0.iter_mut().rfind(|(known, _)| known == name) {
+            Some((_, old)) => value.clone_into(old),
+            None => self.0.push((name.to_owned(), value.to_owned())),
+        }
+        let bytes: usize = self.0.iter().map(|(name, value)| name.len() + value.len()).sum();
+        if self.0.len() > VARIABLES_MAX || bytes > ENV_BYTES_MAX {
+            return Err(format!(
+                "more than {VARIABLES_MAX} variables, or {ENV_BYTES_MAX} bytes of them"
+            ));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|(name, _)| name.as_str())
+    }
+
+    pub(crate) fn entries(&self) -> Vec<String> {
+        self.0.iter().map(|(name, value)| format!("{name}={value}")).collect()
+    }
+
+    /// Adds the names of all variables that the text asks for to `used`.
+    pub(crate) fn expand(
+        &self,
+        text: &str,
+        (style, escape): (Style, char),
+        used: &mut BTreeSet<String>,
+    ) -> Result<String, String> {
+        let mut lexer =
+            Lexer { rest: text.chars().peekable(), variables: self, style, escape, used, depth: 0 };
+        let keeps_escapes = style == Style::Display;
+        lexer
+            .until(None, keeps_escapes)
+            .map_err(|problem| format!("failed to process {text:?}: {problem}"))
+    }
+}
+
+/// Splits at blanks outside quotes and braces; the words stay as they are written.
+pub(crate) fn split_words(text: &str, escape: char) -> Vec<&str> {
+    let (mut closing, mut is_escaped, mut last) = (None, false, ' ');
+    let is_gap = |c: char| {
+        let before = std::mem::replace(&mut last, c);
+        match (c, closing) {
+            _ if is_escaped => is_escaped = false,
+            (_, None | Some('"' | '}')) if c == escape => is_escaped = true,
+            (_, Some(end)) => closing = (c != end).then_some(end),
+            ('"' | '\'', None) => closing = Some(c),
+            ('{', None) if before == '$' => closing = Some('}'),
+            (_, None) => return c.is_whitespace(),
+        }
+        false
+    };
+    text.split(is_gap).filter(|word| !word.is_empty()).collect()
+}
+
+struct Lexer<'a> {
+    rest: Peekable<Chars<'a>>,
+    variables: &'a Variables,
+    style: Style,
+    escape: char,
+    used: &'a mut BTreeSet<String>,
+    depth: u32,
+}
+
+impl Lexer<'_> {
+    fn until(&mut self, end: Option<char>, keeps_escapes: bool) -> Result<String, String> {
+        self.depth += 1;
+        if self.depth > DEPTH_MAX {
+            return Err("it is nested too deeply".into());
+        }
+        let (mut out, escape) = (String::new(), self.escape);
+        let bytes_max =
+            if self.style == Style::Heredoc { crate::FILE_BYTES_MAX } else { BYTES_MAX };
+        while let Some(c) = self.rest.next() {
+            match (c, end) {
+                _ if Some(c) == end => {
+                    self.depth -= 1;
+                    return Ok(out);
+                }
+                (_, Some('\'')) => out.push(c),
+                ('$', _) => out.push_str(&self.variable()?),
+                (_, Some('"')) if c == escape => {
+                    out.push(self.rest.next_if(|c| ['"', '$', escape].contains(c)).unwrap_or(c));
+                }
+                (_, Some('"')) => out.push(c),
+                _ if c == escape => {
+                    out.extend(keeps_escapes.then_some(c).into_iter().chain(self.rest.next()));
+                }
+                ('"' | '\'', _) if self.style == Style::Word => {
+                    out.push_str(&self.until(Some(c), keeps_escapes)?);
+                }
+                _ => out.push(c),
+            }
+            if out.len() > bytes_max {
+                return Err(format!("it is longer than {bytes_max} bytes"));
+            }
+        }
+        let open = "unexpected end of statement while looking for matching";
+        match end {
+            None => Ok(out),
+            Some('"') => Err(format!("{open} double-quote")),
+            Some('\'') => Err(format!("{open} single-quote")),
+            Some(end) => Err(format!("syntax error: missing '{end}'")),
+        }
+    }
+
+    /// Reads what follows a dollar sign.
+    fn variable(&mut self) -> Result<String, String> {
+        let is_braced = self.rest.next_if_eq(&'{').is_some();
+        let name = self.name();
+        if name.is_empty() {
+            return if is_braced {
+                Err("syntax error: bad substitution".into())
+            } else {
+                Ok("$".into())
+            };
+        }
+        self.used.extend((!is_braced || self.rest.peek().is_some()).then(|| name.clone()));
+        let value = self.variables.get(&name);
+        if is_braced && self.rest.next_if_eq(&'}').is_none() {
+            return self.modified(&name, value);
+        }
+        Ok(match (value, self.style) {
+            (None, Style::Display) if is_braced => format!("${{{name}}}"),
+            (None, Style::Display) => format!("${name}"),
+            _ => value.unwrap_or_default().to_owned(),
+        })
+    }
+
+    fn name(&mut self) -> String {
+        if let Some(special) = self.rest.next_if(|c| "@*#?-$!".contains(*c)) {
+            return special.into();
+        }
+        let is_number = self.rest.peek().is_some_and(char::is_ascii_digit);
+        let fits =
+            |c: &char| c.is_ascii_digit() || !is_number && (c.is_alphanumeric() || *c == '_');
+        std::iter::from_fn(|| self.rest.next_if(fits)).collect()
+    }
+
+    fn modified(&mut self, name: &str, value: Option<&str>) -> Result<String, String> {
+        let colon = if self.rest.next_if_eq(&':').is_some() { ":" } else { "" };
+        let modifier = self.rest.next().unwrap_or(char::REPLACEMENT_CHARACTER);
+        if colon.is_empty() && "#%/".contains(modifier) {
+            return self.edited(modifier, value.unwrap_or_default());
+        }
+        if !"-+?".contains(modifier) {
+            return Err(format!("unsupported modifier ({colon}{modifier}) in substitution"));
+        }
+        let word = self.until(Some('}'), false)?;
+        match (modifier, value.filter(|value| colon.is_empty() || !value.is_empty())) {
+            ('-', None) | ('+', Some(_)) => Ok(word),
+            ('?', None) if !word.is_empty() => Err(format!("{name}: {word}")),
+            ('?', None) if value.is_some() => Err(format!("{name}: is not allowed to be empty")),
+            ('?', None) => Err(format!("{name}: is not allowed to be unset")),
+            (_, value) => Ok(value.unwrap_or_default().to_owned()),
+        }
+    }
+
+    /// Cuts or replaces a part of the value.
+    fn edited(&mut self, modifier: char, value: &str) -> Result<String, String> {
+        let is_doubled = self.rest.next_if_eq(&modifier).is_some();
+        let pattern = self.until(Some(if modifier == '/' { '/' } else { '}' }), true)?;
+        let starts = if modifier == '/' && pattern.contains('*') { value.len() } else { 1 };
+        if pattern.len().saturating_mul(value.len()).saturating_mul(starts) > MATCH_STEPS_MAX {
+            return Err("the value is too long for this pattern".into());
+        }
+        let glob = Glob::of_value(&pattern);
+        let pick =
+            |ends: Vec<usize>| *if is_doubled { ends.last() } else { ends.first() }.unwrap_or(&0);
+        Ok(match modifier {
+            '#' => value[pick(glob.scan(value.chars()).ends)..].to_owned(),
+            '%' => value[..value.len() - pick(glob.reversed().scan(value.chars().rev()).ends)]
+                .to_owned(),
+            _ => replace(
+                value,
+                &glob,
+                &self.until(Some('}'), true)?,
+                if is_doubled { usize::MAX } else { 1 },
+            ),
+        })
+    }
+}
+
+/// Stops once the result is too long; the caller refuses it then.
+fn replace(mut rest: &str, glob: &Glob, with: &str, mut count: usize) -> String {
+    let mut out = String::new();
+    while let Some(c) =
+        rest.chars().next().filter(|_| count > 0 && out.len() <= crate::FILE_BYTES_MAX)
+    {
+        let matched = glob.scan(rest.chars()).ends.pop().filter(|end| *end > 0);
+        out.push_str(if matched.is_some() { with } else { &rest[..c.len_utf8()] });
+        count -= usize::from(matched.is_some());
+        rest = &rest[matched.unwrap_or(c.len_utf8())..];
+    }
+    out + rest
+}
+
+const DEPTH_MAX: u32 = 32;
+/// The kernel's limit of one argument or variable of a program, and its usual limit of all.
+const BYTES_MAX: usize = 128 * 1024;
+const ENV_BYTES_MAX: usize = 2 * 1024 * 1024;
+const VARIABLES_MAX: usize = 2_000;
+/// About a tenth of a second.
+const MATCH_STEPS_MAX: usize = 1 << 25;

@@ -1,0 +1,53 @@
+//! Ignore files and `--exclude`.
+//!
+//! Owns: lists of patterns with exceptions. Does not know: files.
+//! Invariant: the last pattern that matches a path, or a directory above it, decides.
+
+use base::path::clean;
+
+use crate::glob::Glob;
+
+/// Patterns, each with `true` for an exception.
+#[derive(Clone, Debug, Default)]
+pub struct Patterns(Vec<(Glob, bool)>);
+
+/// The patterns of a `.dockerignore`.
+#[must_use]
+pub fn parse_ignore_file(bytes: &[u8]) -> Vec<String> {
+    let text = base::decode_text(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into());
+    let pattern = |line: &str| {
+        let (sign, path) = line.split_at(usize::from(line.starts_with('!')));
+        let path = clean(path.trim());
+        format!("{sign}{}", path.strip_prefix('/').filter(|rest| !rest.is_empty()).unwrap_or(&path))
+    };
+    let lines = text.lines().filter(|line| !line.starts_with('#')).map(str::trim);
+    lines.filter(|line| !line.is_empty()).map(pattern).collect()
+}
+
+impl Patterns {
+    /// # Errors
+    /// A pattern is malformed.
+    pub fn new(patterns: &[String]) -> Result<Self, String> {
+        let one = |pattern: &String| {
+            let path = pattern.strip_prefix('!');
+            Ok((Glob::of_path(&clean(path.unwrap_or(pattern)))?, path.is_some()))
+        };
+        patterns.iter().map(one).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// `path` is clean and relative.
+    #[must_use]
+    pub fn excludes(&self, path: &str) -> bool {
+        self.0
+            .iter()
+            .rfind(|(glob, _)| glob.covers(path))
+            .is_some_and(|(_, is_exception)| !is_exception)
+    }
+
+    /// `true` if the path is excluded, and no exception can apply to anything inside it.
+    #[must_use]
+    pub fn excludes_tree(&self, path: &str) -> bool {
+        self.excludes(path)
+            && !self.0.iter().any(|(glob, is_exception)| *is_exception && glob.reaches_below(path))
+    }
+}

@@ -1,0 +1,35 @@
+//! The Dockerfile language: from a text to the plan of a build.
+//!
+//! Owns: syntax, variables, checks, ignore patterns, the image's configuration and history.
+//! Does not know: files, layers, registries, protobuf. It asks for the facts that it needs.
+//! Invariant: results and messages are BuildKit's, as recorded in `tests/builds/dockerfiles`.
+
+mod check;
+mod error;
+mod expand;
+mod file;
+mod flags;
+mod glob;
+mod ignore;
+mod instruction;
+mod lines;
+mod mode;
+mod mount;
+pub mod plan;
+mod planner;
+mod platform;
+mod remote;
+pub mod report;
+mod scope;
+mod setting;
+
+pub use check::{Checks, Rule, Warning};
+pub use error::{Error, Lines};
+pub use file::{Dockerfile, FILE_BYTES_MAX};
+pub use glob::{Glob, has_wildcard};
+pub use ignore::{Patterns, parse_ignore_file};
+pub use mode::Mode;
+pub use planner::{BaseImage, Decision, Facts, ImageRequest, Options, Stages, decide};
+pub use platform::Platform;
+pub use remote::{GitSource, is_url, redacted};
+pub use scope::apply_changes;

@@ -1,0 +1,232 @@
+//! The plan of a build: a graph of steps, and the image that the last one becomes.
+//!
+//! Owns: the forms. Does not know: how a step is performed.
+//! Invariant: a step's inputs stand before it. Serialized, its work is its own part of the cache
+//! key: whatever must not count for the cache is skipped.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::{GitSource, Lines, Mode};
+
+/// Index into [`Plan::steps`].
+pub type StepNumber = usize;
+
+/// The name of the main context.
+pub const CONTEXT: &str = "context";
+
+#[derive(Clone, Debug, Default)]
+pub struct Plan {
+    pub steps: Vec<Step>,
+    pub target: StepNumber,
+    /// The image's configuration, with the history and the layers of its base.
+    pub image: Value,
+    /// Entries above those of the base.
+    pub history: Vec<HistoryEntry>,
+    /// Every planned instruction with its step, for the old builder's output.
+    pub instructions: Vec<(String, Option<StepNumber>)>,
+    /// Build arguments that the planned stages name.
+    pub arguments: BTreeMap<String, Argument>,
+    /// Index of the target among the stages.
+    pub stage: usize,
+}
+
+#[derive(Clone, Debug)]
+pub struct Argument {
+    pub value: String,
+    pub description: String,
+    pub lines: Lines,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HistoryEntry {
+    pub created_by: String,
+    pub has_layer: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct Step {
+    /// Shown in the progress; empty for none.
+    pub name: String,
+    pub lines: Option<Lines>,
+    pub no_cache: bool,
+    pub work: Work,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub enum Work {
+    Scratch,
+    Image {
+        #[serde(skip)]
+        reference: String,
+        id: String,
+    },
+    /// Files of the client, of which only `paths` are needed; `.` is all.
+    Context {
+        name: String,
+        paths: BTreeSet<String>,
+    },
+    /// One file from a web server.
+    Download {
+        url: String,
+        name: String,
+        checksum: String,
+    },
+    Git(GitSource),
+    /// One file from a heredoc.
+    Inline {
+        name: String,
+        content: String,
+        mode: u32,
+    },
+    /// A new layer.
+    Layer {
+        #[serde(skip)]
+        base: StepNumber,
+        change: Change,
+    },
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub enum Change {
+    MakeDir { path: String, user: String },
+    Copy(Copy),
+    Run(Run),
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Copy {
+    pub sources: Vec<Selection>,
+    /// Absolute. With a slash at its end it is a directory.
+    pub destination: String,
+    pub chown: String,
+    pub chmod: Option<Mode>,
+    /// The layer does not depend on those below it.
+    pub link: bool,
+}
+
+/// Files of another step.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Selection {
+    #[serde(skip)]
+    pub step: StepNumber,
+    /// Absolute and clean.
+    pub path: String,
+    /// `path` is a pattern.
+    pub wildcards: bool,
+    /// `--parents`: a pattern below `path`, whose matches keep their directories.
+    pub include: Option<String>,
+    pub exclude: Vec<String>,
+    /// Archives are unpacked.
+    pub unpack: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Run {
+    pub args: Vec<String>,
+    pub env: Vec<String>,
+    #[serde(skip)]
+    pub proxy_env: Vec<String>,
+    pub workdir: String,
+    pub user: String,
+    pub hostname: String,
+    pub mounts: Vec<Mount>,
+    /// `none`, `host`, or the name of a network; empty for the default bridge.
+    pub network: String,
+    pub insecure: bool,
+    /// CDI names, with `true` for a required one.
+    pub devices: Vec<(String, bool)>,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub struct Mount {
+    pub target: String,
+    pub read_only: bool,
+    pub kind: MountKind,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub enum MountKind {
+    Bind(Selection),
+    Cache {
+        #[serde(skip)]
+        id: String,
+        #[serde(skip)]
+        sharing: Sharing,
+        ownership: Ownership,
+        /// Its first content.
+        seed: Option<Selection>,
+    },
+    Tmpfs {
+        size_bytes: u64,
+    },
+    Secret {
+        id: String,
+        env: Option<String>,
+        required: bool,
+        file: Option<Ownership>,
+    },
+    Ssh {
+        id: String,
+        required: bool,
+        ownership: Ownership,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sharing {
+    Shared,
+    /// One user at a time; the others wait.
+    Locked,
+    /// One user at a time; the others get a directory of their own.
+    Private,
+}
+
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Ownership {
+    pub uid: u32,
+    pub gid: u32,
+    pub mode: u32,
+}
+
+impl Change {
+    /// The files that it reads besides its base.
+    #[must_use]
+    pub fn sources(&self) -> Vec<&Selection> {
+        match self {
+            Self::MakeDir { .. } => Vec::new(),
+            Self::Copy(copy) => copy.sources.iter().collect(),
+            Self::Run(run) => run.mounts.iter().filter_map(Mount::source).collect(),
+        }
+    }
+}
+
+impl Mount {
+    fn source(&self) -> Option<&Selection> {
+        match &self.kind {
+            MountKind::Bind(source) => Some(source),
+            MountKind::Cache { seed, .. } => seed.as_ref(),
+            _ => None,
+        }
+    }
+}
+
+impl Work {
+    #[must_use]
+    pub fn inputs(&self) -> Vec<StepNumber> {
+        let Self::Layer { base, change } = self else { return Vec::new() };
+        change.sources().iter().map(|source| source.step).chain([*base]).collect()
+    }
+}
+
+impl Plan {
+    /// All RUN steps.
+    pub fn runs(&self) -> impl Iterator<Item = (&Step, &Run)> {
+        self.steps.iter().filter_map(|step| match &step.work {
+            Work::Layer { change: Change::Run(run), .. } => Some((step, run)),
+            _ => None,
+        })
+    }
+}

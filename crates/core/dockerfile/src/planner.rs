@@ -1,0 +1,283 @@
+//! From a parsed Dockerfile to a plan.
+//!
+//! Owns: the choice of stages, and what the name in a FROM or `--from` means.
+//! Does not know: how an image is found. It names those that it lacks, and is asked again.
+//! Invariant: only stages that the target reaches are planned, each once.
+
+mod copy;
+mod globals;
+mod run;
+mod stage;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+use types::ImageName;
+
+use self::globals::Globals;
+use self::stage::StageState;
+use crate::check::{Checks, Rule};
+use crate::error::{Error, Lines, suggestion};
+use crate::plan::{CONTEXT, Plan, Selection, Step, StepNumber, Work};
+use crate::{Dockerfile, Patterns, Platform};
+
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// Empty: the last stage.
+    pub target: String,
+    pub args: BTreeMap<String, String>,
+    pub labels: BTreeMap<String, String>,
+    /// Named contexts. `docker-image://NAME` and `input:KEY` are images, all others are files.
+    pub contexts: BTreeMap<String, String>,
+    pub build_platform: Platform,
+    pub target_platform: Platform,
+    pub no_cache: Stages,
+    /// Network of RUN steps that name none.
+    pub network: String,
+    /// Stages that the target does not reach are planned too, for their warnings.
+    pub all_stages: bool,
+}
+
+#[derive(Clone, Debug, Default)]
+pub enum Stages {
+    #[default]
+    None,
+    Named(Vec<String>),
+    All,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    pub images: BTreeMap<ImageRequest, BaseImage>,
+    /// The ignore file of the main context.
+    pub ignored: Patterns,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ImageRequest {
+    /// A whole name, an id, or `input:KEY` for the result of another build.
+    pub reference: String,
+    pub platform: Platform,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct BaseImage {
+    pub id: String,
+    /// Its configuration.
+    pub document: Value,
+}
+
+#[derive(Clone, Debug)]
+pub enum Decision {
+    /// Images that the facts lack, each with the lines that name it.
+    Need(BTreeMap<ImageRequest, Lines>),
+    Plan(Box<Plan>),
+}
+
+/// # Errors
+/// The first one in a stage that is planned.
+pub fn decide(
+    file: &Dockerfile,
+    options: &Options,
+    facts: &Facts,
+    checks: &mut Checks,
+) -> Result<Decision, Error> {
+    let target = find_target(file, &options.target)?;
+    let globals = Globals::new(file, options, target, checks)?;
+    let (plan, needed, done, open, sources) = Default::default();
+    let mut planner = Planner {
+        file,
+        options,
+        facts,
+        globals,
+        checks: checks.clone(),
+        plan,
+        needed,
+        done,
+        open,
+        sources,
+    };
+    planner.add(String::new(), None, Work::Scratch);
+    let others = 0..if options.all_stages { file.stages.len() } else { 0 };
+    let last = others
+        .into_iter()
+        .try_for_each(|at| planner.stage(at).map(drop))
+        .and_then(|()| planner.stage(target));
+    // Errors and warnings may come from the empty configuration that stood in for an image.
+    if !planner.needed.is_empty() {
+        return Ok(Decision::Need(planner.needed));
+    }
+    *checks = planner.checks;
+    let StageState { mut scope, mut image, history, step, .. } = last?;
+    scope.extend("Labels", options.labels.iter().map(|(name, value)| (name, json!(value))));
+    image["config"] = scope.config.into();
+    Ok(Decision::Plan(Box::new(Plan {
+        target: step,
+        image,
+        history,
+        stage: target,
+        ..planner.plan
+    })))
+}
+
+fn find_target(file: &Dockerfile, name: &str) -> Result<usize, String> {
+    let found =
+        file.stages.iter().rposition(|stage| name.is_empty() || stage.name == name.to_lowercase());
+    found.ok_or_else(|| {
+        let names =
+            file.stages.iter().map(|stage| stage.name.as_str()).filter(|name| !name.is_empty());
+        format!("target stage {name:?} could not be found{}", suggestion(name, "", names))
+    })
+}
+
+struct Planner<'a> {
+    file: &'a Dockerfile,
+    options: &'a Options,
+    facts: &'a Facts,
+    globals: Globals,
+    checks: Checks,
+    plan: Plan,
+    needed: BTreeMap<ImageRequest, Lines>,
+    done: BTreeMap<usize, StageState>,
+    /// Stages that are being planned, each with the instruction that it has reached.
+    open: BTreeMap<usize, Lines>,
+    /// Steps of images and contexts, which all their users share.
+    sources: BTreeMap<String, StepNumber>,
+}
+
+/// The meaning of a name that is no stage.
+struct Origin {
+    step: StepNumber,
+    /// `None` for plain files.
+    image: Option<Value>,
+}
+
+impl Planner<'_> {
+    fn add(&mut self, name: String, lines: Option<Lines>, work: Work) -> StepNumber {
+        self.plan.steps.push(Step { name, lines, no_cache: false, work });
+        self.plan.steps.len() - 1
+    }
+
+    fn add_once(
+        &mut self,
+        key: String,
+        name: String,
+        lines: Option<Lines>,
+        work: Work,
+    ) -> StepNumber {
+        let step = self.sources.get(&key).copied().unwrap_or_else(|| self.add(name, lines, work));
+        *self.sources.entry(key).or_insert(step)
+    }
+
+    fn label(&self, stage: usize) -> String {
+        match self.file.stages[stage].name.as_str() {
+            "" => format!("stage-{stage}"),
+            name => name.to_owned(),
+        }
+    }
+
+    /// The step behind `--from`, or the main context without one.
+    fn source(&mut self, from: &str, user: &StageState, lines: Lines) -> Result<StepNumber, Error> {
+        if from.is_empty() {
+            return Ok(self.context(CONTEXT));
+        }
+        let stages = &self.file.stages;
+        let by_number = from.parse().ok().filter(|number| *number < stages.len());
+        let found = by_number
+            .or_else(|| stages.iter().rposition(|stage| stage.name == from.to_lowercase()));
+        let platform = &self.options.target_platform;
+        let Some(stage) = found else { return Ok(self.origin(from, platform, lines)?.step) };
+        if self.named_context(&stages[stage].name).is_some() {
+            return Ok(self.origin(&stages[stage].name, platform, lines)?.step);
+        }
+        let own = self.label(user.number);
+        if let Some(lines) = self.open.get(&stage) {
+            return Err(lines.error(format!("circular dependency detected on stage: {own}")));
+        }
+        if stage > user.number {
+            return Err(lines.error(format!(
+                "cannot copy from stage {from:?}, it needs to be defined before current stage \
+                 {own:?}"
+            )));
+        }
+        Ok(self.stage(stage)?.step)
+    }
+
+    /// The key of the named context that replaces a stage or an image.
+    fn named_context(&self, name: &str) -> Option<String> {
+        let wanted = ImageName::parse(name).ok()?;
+        let fits = |key: &&String| ImageName::parse(key).is_ok_and(|key| key == wanted);
+        self.options.contexts.keys().find(fits).filter(|key| *key != CONTEXT).cloned()
+    }
+
+    fn origin(&mut self, name: &str, platform: &Platform, lines: Lines) -> Result<Origin, Error> {
+        let named = self.named_context(name).map(|key| (self.options.contexts[&key].as_str(), key));
+        let reference = match named {
+            Some((value, _)) if value.starts_with("input:") => value.to_owned(),
+            Some((value, key)) => match value.strip_prefix("docker-image://") {
+                Some(image) => whole_name(image)?,
+                None => return Ok(Origin { step: self.context(&key), image: None }),
+            },
+            None => whole_name(name)?,
+        };
+        if reference == "docker.io/library/scratch:latest" {
+            return Ok(Origin { step: SCRATCH, image: None });
+        }
+        let request = ImageRequest { reference: reference.clone(), platform: platform.clone() };
+        let Some(BaseImage { id, document }) = self.facts.images.get(&request).cloned() else {
+            self.needed.entry(request).or_insert(lines);
+            return Ok(Origin { step: SCRATCH, image: None });
+        };
+        let actual = Platform::of_image(&document);
+        if !actual.is_like(platform) {
+            let message = format!(
+                "Base image {name} was pulled with platform \"{actual}\", expected \
+                 \"{platform}\" for current build"
+            );
+            self.checks.warn(Rule::InvalidBaseImagePlatform, lines, message);
+        }
+        let shown = format!("FROM {reference}");
+        let step = self.add_once(id.clone(), shown, Some(lines), Work::Image { reference, id });
+        Ok(Origin { step, image: Some(document).filter(Value::is_object) })
+    }
+
+    fn context(&mut self, name: &str) -> StepNumber {
+        let shown = match name {
+            CONTEXT => "[internal] load build context".to_owned(),
+            _ => format!("[context {name}] load from client"),
+        };
+        let work = Work::Context { name: name.to_owned(), paths: BTreeSet::new() };
+        self.add_once(format!("context {name}"), shown, None, work)
+    }
+
+    /// Selects a path of a step, and notes that a context has to send it.
+    fn select(&mut self, step: StepNumber, path: &str) -> Selection {
+        let path = base::path::clean(&format!("/{path}"));
+        if let Work::Context { paths, .. } = &mut self.plan.steps[step].work {
+            // Clients differ in what they make of `**`, and take a leading `!` for an exception.
+            let plain = path[1..]
+                .split('/')
+                .take_while(|name| !name.contains("**") && !name.starts_with('!'));
+            paths.insert(base::path::clean(&plain.collect::<Vec<_>>().join("/")));
+        }
+        Selection { step, path, ..Selection::default() }
+    }
+}
+
+fn whole_name(name: &str) -> Result<String, String> {
+    let digits = name.strip_prefix("sha256:").unwrap_or(name);
+    if [12, 64].contains(&digits.len()) && digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Ok(name.to_owned());
+    }
+    ImageName::parse(name).map(|name| name.to_string()).map_err(|_| {
+        let path = name.split([':', '@']).next().unwrap_or_default();
+        let library = if path.contains('/') { "" } else { "library/" };
+        let reason = match path == path.to_lowercase() {
+            true => String::new(),
+            false => format!(": repository name ({library}{path}) must be lowercase"),
+        };
+        format!("failed to parse stage name {name:?}: invalid reference format{reason}")
+    })
+}
+
+const SCRATCH: StepNumber = 0;

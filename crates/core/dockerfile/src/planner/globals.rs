@@ -1,0 +1,153 @@
+//! The scope before the first FROM.
+//!
+//! Owns: the predefined arguments, and image and platform of every FROM.
+//! Does not know: what an image's name stands for.
+//! Invariant: a stage sees none of these variables until it names them in an ARG.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Options;
+use crate::check::{Checks, Rule};
+use crate::error::{Error, suggestion};
+use crate::expand::{Style, Variables};
+use crate::file::{Stage, description};
+use crate::instruction::Command;
+use crate::plan::Argument;
+use crate::{Dockerfile, Platform};
+
+#[derive(Default)]
+pub(super) struct Globals {
+    pub(super) variables: Variables,
+    pub(super) arguments: BTreeMap<String, Argument>,
+    /// One a stage.
+    pub(super) bases: Vec<Base>,
+    /// The variables as they would be without `--build-arg`.
+    defaults: Variables,
+}
+
+#[derive(Clone)]
+pub(super) struct Base {
+    pub(super) name: String,
+    pub(super) platform: Platform,
+    /// Variables in the FROM.
+    pub(super) used: BTreeSet<String>,
+}
+
+impl Globals {
+    pub(super) fn new(
+        file: &Dockerfile,
+        options: &Options,
+        target: usize,
+        checks: &mut Checks,
+    ) -> Result<Self, Error> {
+        let mut globals = Self::default();
+        for (name, value) in predefined(options, &file.stages[target].name) {
+            globals.variables.set(&name, options.args.get(&name).unwrap_or(&value))?;
+            globals.defaults.set(&name, &value)?;
+        }
+        for instruction in &file.globals {
+            let (Command::Arg(args), lines) = (&instruction.command, instruction.line.lines) else {
+                continue;
+            };
+            for (name, default) in args {
+                checks.check_secret_name("ARG", name, lines);
+                let defined = globals.define(name, default.as_deref(), options, file.escape);
+                defined.map_err(|problem| lines.error(problem))?;
+                let value = globals.variables.get(name).unwrap_or_default().to_owned();
+                let description = description(&instruction.line, name).to_owned();
+                globals.arguments.insert(name.clone(), Argument { value, description, lines });
+            }
+        }
+        for stage in &file.stages {
+            let base = globals.base(stage, options, file.escape, checks);
+            globals.bases.push(base.map_err(|problem| stage.line.lines.error(problem))?);
+        }
+        Ok(globals)
+    }
+
+    fn define(
+        &mut self,
+        name: &str,
+        default: Option<&str>,
+        options: &Options,
+        escape: char,
+    ) -> Result<(), String> {
+        let expand = |variables: &Variables| {
+            default.map(|text| variables.expand(text, (Style::Word, escape), &mut BTreeSet::new()))
+        };
+        if let Some(Ok(value)) = expand(&self.defaults) {
+            self.defaults.set(name, &value)?;
+        }
+        let value = options.args.get(name).cloned().map(Ok).or_else(|| expand(&self.variables));
+        value.map_or(Ok(()), |value| self.variables.set(name, &value?))
+    }
+
+    fn base(
+        &self,
+        stage: &Stage,
+        options: &Options,
+        escape: char,
+        checks: &mut Checks,
+    ) -> Result<Base, String> {
+        let (image, written, style) =
+            (&stage.from.image, &stage.from.platform, (Style::Word, escape));
+        let mut warn = |rule, message: String| checks.warn(rule, stage.line.lines, message);
+        let mut used = BTreeSet::new();
+        let default = self.defaults.expand(image, style, &mut used);
+        if default.is_ok_and(|name| super::whole_name(&name.to_lowercase()).is_err()) {
+            let message = format!(
+                "Default value for ARG {image} results in empty or invalid base image name"
+            );
+            warn(Rule::InvalidDefaultArgInFrom, message);
+        }
+        let name = self.variables.expand(image, style, &mut used)?;
+        let text = self.variables.expand(written, style, &mut used)?;
+        let is_known =
+            |name: &str| self.variables.get(name).is_some() || self.arguments.contains_key(name);
+        for name in used.iter().filter(|name| !is_known(name)) {
+            let hint = suggestion(name, "", self.variables.names());
+            warn(Rule::UndefinedArgInFrom, format!("FROM argument '{name}' is not declared{hint}"));
+        }
+        if name.is_empty() {
+            return Err(format!("base name ({image}) should not be blank"));
+        }
+        if name.len().max(text.len()) > NAME_BYTES_MAX {
+            return Err(format!("base name or platform is longer than {NAME_BYTES_MAX} bytes"));
+        }
+        if written.is_empty() {
+            return Ok(Base { name, platform: options.target_platform.clone(), used });
+        }
+        let platform = Platform::parse(&text, &options.build_platform)
+            .map_err(|problem| format!("failed to parse platform {written}: {problem}"))?;
+        let is_in_name =
+            stage.name.contains(&platform.os) || stage.name.contains(&platform.architecture);
+        if matches!(written.as_str(), "$TARGETPLATFORM" | "${TARGETPLATFORM}") {
+            let message = format!(
+                "Setting platform to predefined {written} in FROM is redundant as this is the \
+                 default behavior"
+            );
+            warn(Rule::RedundantTargetPlatform, message);
+        } else if !written.contains('$') && !is_in_name {
+            let message = format!("FROM --platform flag should not use constant value {written:?}");
+            warn(Rule::FromPlatformFlagConstDisallowed, message);
+        }
+        Ok(Base { name, platform, used })
+    }
+}
+
+fn predefined(options: &Options, target: &str) -> Vec<(String, String)> {
+    let target = if target.is_empty() { "default" } else { target };
+    let mut all = vec![("TARGETSTAGE".to_owned(), target.to_owned())];
+    for (side, platform) in
+        [("BUILD", &options.build_platform), ("TARGET", &options.target_platform)]
+    {
+        let Platform { os, architecture, variant } = platform.clone();
+        let values = [platform.to_string(), os, String::new(), architecture, variant];
+        let names =
+            ["PLATFORM", "OS", "OSVERSION", "ARCH", "VARIANT"].map(|name| format!("{side}{name}"));
+        all.extend(names.into_iter().zip(values));
+    }
+    all
+}
+
+const NAME_BYTES_MAX: usize = 1024;

@@ -1,0 +1,69 @@
+//! Platforms of images.
+//!
+//! Owns: `os/architecture/variant` and its other spellings. Does not know: this machine.
+
+use std::fmt;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Platform {
+    pub os: String,
+    pub architecture: String,
+    pub variant: String,
+}
+
+impl Platform {
+    /// Missing parts are those of `host`.
+    ///
+    /// # Errors
+    /// It is no platform.
+    pub fn parse(text: &str, host: &Self) -> Result<Self, String> {
+        let lower = text.to_lowercase();
+        let parts: Vec<&str> = lower.split('/').collect();
+        let (os, architecture, variant) = match parts[..] {
+            _ if parts.contains(&"") => return Err(malformed(text)),
+            [os @ ("linux" | "windows")] => (os, host.architecture.as_str(), ""),
+            [one] if ARCHITECTURES.split(' ').any(|known| known == one) => {
+                (host.os.as_str(), one, "")
+            }
+            [_] => return Err(format!("{text:?}: unknown operating system or architecture")),
+            [os, architecture] => (os, architecture, ""),
+            [os, architecture, variant] => (os, architecture, variant),
+            _ => return Err(malformed(text)),
+        };
+        let (architecture, variant) = match (architecture, variant) {
+            ("amd64" | "x86_64" | "x86-64", "" | "v1") => ("amd64", ""),
+            ("arm64" | "aarch64", "" | "v8") => ("arm64", ""),
+            ("arm" | "armhf", "") => ("arm", "v7"),
+            ("i386", _) => ("386", ""),
+            other => other,
+        };
+        Ok(Self { os: os.into(), architecture: architecture.into(), variant: variant.into() })
+    }
+
+    /// Variants of one architecture count as the same.
+    #[must_use]
+    pub fn is_like(&self, other: &Self) -> bool {
+        self.os == other.os && self.architecture == other.architecture
+    }
+
+    /// The platform in an image's configuration.
+    #[must_use]
+    pub fn of_image(document: &serde_json::Value) -> Self {
+        let text = |key| document[key].as_str().unwrap_or_default().to_owned();
+        Self { os: text("os"), architecture: text("architecture"), variant: text("variant") }
+    }
+}
+
+impl fmt::Display for Platform {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let slash = if self.variant.is_empty() { "" } else { "/" };
+        write!(f, "{}/{}{slash}{}", self.os, self.architecture, self.variant)
+    }
+}
+
+fn malformed(text: &str) -> String {
+    format!("{text:?}: cannot parse platform specifier: invalid argument")
+}
+
+const ARCHITECTURES: &str =
+    "amd64 x86_64 arm64 aarch64 arm armhf 386 i386 ppc64le s390x riscv64 loong64";

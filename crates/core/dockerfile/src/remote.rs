@@ -1,0 +1,76 @@
+//! Addresses of remote sources.
+//!
+//! Owns: telling git repositories from other URLs, and their parts. Does not know: the network.
+
+use serde::Serialize;
+
+use crate::flags::parse_bool;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct GitSource {
+    pub remote: String,
+    /// Branch, tag or commit; empty for the default branch.
+    pub reference: String,
+    pub subdir: String,
+    /// The beginning of the commit that the reference must name.
+    pub checksum: String,
+    pub keep_git_dir: bool,
+    pub skip_submodules: bool,
+}
+
+#[must_use]
+pub fn is_url(text: &str) -> bool {
+    text.starts_with("http://") || text.starts_with("https://")
+}
+
+/// The text without the passwords of its URLs.
+#[must_use]
+pub fn redacted(text: &str) -> String {
+    let word = |word: &str| {
+        let (scheme, rest) = word.split_once("://")?;
+        let (login, _) = rest.split('/').next()?.rsplit_once('@')?;
+        (scheme != "ssh").then(|| format!("{scheme}://xxxxx{}", &rest[login.len()..]))
+    };
+    text.split_inclusive(' ').map(|one| word(one).unwrap_or_else(|| one.to_owned())).collect()
+}
+
+impl GitSource {
+    /// Reads `REMOTE#REF:DIR` or `REMOTE?branch=…`. `None`: it is no repository.
+    ///
+    /// # Errors
+    /// The query has an unknown key.
+    pub fn parse(text: &str) -> Result<Option<Self>, String> {
+        let (address, fragment) = text.split_once('#').unwrap_or((text, ""));
+        let (remote, query) = address.split_once('?').unwrap_or((address, ""));
+        let is_git = match remote.split_once("://") {
+            Some((scheme, _)) => {
+                matches!(scheme, "git" | "ssh") || is_url(remote) && remote.ends_with(".git")
+            }
+            None => remote
+                .split_once(':')
+                .is_some_and(|(host, _)| host.contains('@') && !host.contains('/')),
+        };
+        if !is_git {
+            return Ok(None);
+        }
+        let (reference, subdir) = fragment.split_once(':').unwrap_or((fragment, ""));
+        let [remote, reference, subdir] = [remote, reference, subdir].map(str::to_owned);
+        let mut source = Self { remote, reference, subdir, ..Self::default() };
+        for pair in query.split_terminator('&') {
+            let (key, value) = pair.split_once('=').unwrap_or((pair, "true"));
+            let switch =
+                || parse_bool(value).ok_or_else(|| format!("invalid {key} value: {value:?}"));
+            match key {
+                "ref" => source.reference = value.to_owned(),
+                "branch" => source.reference = format!("refs/heads/{value}"),
+                "tag" => source.reference = format!("refs/tags/{value}"),
+                "subdir" => source.subdir = value.to_owned(),
+                "checksum" | "commit" => source.checksum = value.to_owned(),
+                "keep-git-dir" => source.keep_git_dir = switch()?,
+                "submodules" => source.skip_submodules = !switch()?,
+                _ => return Err(format!("unexpected query {key:?} in the git URL")),
+            }
+        }
+        Ok(Some(source))
+    }
+}

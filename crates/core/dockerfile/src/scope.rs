@@ -1,0 +1,310 @@
+//! The variables and the image configuration at one point of a stage.
+//!
+//! Owns: what each setting does to them, and its words in the history.
+//! Does not know: files and steps.
+//! Invariant: ENV reaches the configuration and the variables, ARG only the variables.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Map, Value, json};
+
+use crate::check::Rule;
+use crate::expand::{Style, Variables};
+use crate::instruction::{Command, Instruction};
+use crate::lines::first_word;
+use crate::setting::{CommandLine, EMPTY_VOLUME, Healthcheck, Pairs, Setting};
+
+#[derive(Clone, Debug)]
+pub(crate) struct Scope {
+    /// The `config` object of the image.
+    pub(crate) config: Map<String, Value>,
+    pub(crate) variables: Variables,
+    /// A new entrypoint drops only an inherited command.
+    pub(crate) has_own_command: bool,
+    /// Variables that were asked for and not set, and broken rules, until the planner takes them.
+    pub(crate) undefined: BTreeSet<String>,
+    pub(crate) findings: Vec<(Rule, String)>,
+    escape: char,
+    expanded_bytes: usize,
+}
+
+/// Applies the `--change` instructions of `commit` and `import` to an image's `config` object.
+///
+/// # Errors
+/// One is malformed, or would need a build.
+pub fn apply_changes(config: &mut Map<String, Value>, changes: &[String]) -> Result<(), String> {
+    let mut scope = Scope::new(config.clone(), '\\');
+    for one in Instruction::parse_all(&changes.join("\n")).map_err(|error| error.message)? {
+        match &one.command {
+            Command::Setting(setting) if one.keyword != "SHELL" => scope.apply(setting)?,
+            _ => {
+                return Err(format!(
+                    "{} is not a valid change command",
+                    first_word(&one.line.text).0
+                ));
+            }
+        };
+    }
+    *config = scope.config;
+    Ok(())
+}
+
+impl Scope {
+    pub(crate) fn new(config: Map<String, Value>, escape: char) -> Self {
+        let (variables, undefined, findings) = Default::default();
+        let mut scope = Self {
+            config,
+            variables,
+            has_own_command: false,
+            undefined,
+            findings,
+            escape,
+            expanded_bytes: 0,
+        };
+        scope.variables = Variables::of(&scope.list("Env"));
+        scope
+    }
+
+    pub(crate) fn expand(&mut self, text: &str) -> Result<String, String> {
+        self.expand_as(text, Style::Word)
+    }
+
+    pub(crate) fn expand_as(&mut self, text: &str, style: Style) -> Result<String, String> {
+        let (mut used, escape) =
+            (BTreeSet::new(), if style == Style::Heredoc { '\\' } else { self.escape });
+        let expanded = self.variables.expand(text, (style, escape), &mut used);
+        used.retain(|name| style != Style::Display && self.variables.get(name).is_none());
+        self.undefined.extend(used);
+        self.charge(expanded.as_ref().map_or(0, String::len))?;
+        expanded
+    }
+
+    /// Counts text that a stage makes: a short file can name long values very often.
+    pub(crate) fn charge(&mut self, bytes: usize) -> Result<(), String> {
+        self.expanded_bytes += bytes;
+        match self.expanded_bytes > EXPANDED_BYTES_MAX {
+            true => Err(format!("the instructions expand to more than {EXPANDED_BYTES_MAX} bytes")),
+            false => Ok(()),
+        }
+    }
+
+    pub(crate) fn expanded_bytes(&self) -> usize {
+        self.expanded_bytes
+    }
+
+    pub(crate) fn list(&self, key: &str) -> Vec<String> {
+        serde_json::from_value(self.config.get(key).cloned().unwrap_or_default())
+            .unwrap_or_default()
+    }
+
+    pub(crate) fn text(&self, key: &str) -> &str {
+        self.config.get(key).and_then(Value::as_str).unwrap_or_default()
+    }
+
+    /// A path as seen from the working directory.
+    pub(crate) fn absolute(&self, path: &str) -> String {
+        base::path::clean(&base::path::join(&format!("/{}", self.text("WorkingDir")), path))
+    }
+
+    pub(crate) fn arguments(&self, command: &CommandLine) -> Vec<String> {
+        match (command, self.list("Shell")) {
+            (CommandLine::Exec(words), _) => words.clone(),
+            (CommandLine::Shell(text), shell) if shell.is_empty() => {
+                vec!["/bin/sh".into(), "-c".into(), text.clone()]
+            }
+            (CommandLine::Shell(text), shell) => [shell, vec![text.clone()]].concat(),
+        }
+    }
+
+    pub(crate) fn set_env(&mut self, pairs: &[(String, String)]) -> Result<(), String> {
+        let mut env = Variables::of(&self.list("Env"));
+        for (name, value) in pairs {
+            env.set(name, value)?;
+            self.variables.set(name, value)?;
+        }
+        self.set("Env", json!(env.entries()));
+        Ok(())
+    }
+
+    /// Adds keys to an object of the configuration.
+    pub(crate) fn extend<'a>(
+        &mut self,
+        key: &str,
+        more: impl Iterator<Item = (&'a String, Value)>,
+    ) {
+        let mut all = match self.config.remove(key) {
+            Some(Value::Object(all)) => all,
+            _ => Map::new(),
+        };
+        all.extend(more.map(|(name, value)| (name.clone(), value)));
+        self.set(key, all.into());
+    }
+
+    /// Returns the arguments as the history shows them.
+    pub(crate) fn apply(&mut self, setting: &Setting) -> Result<String, String> {
+        Ok(match setting {
+            Setting::Env(all) => {
+                let (pairs, shown) = self.pairs(all)?;
+                self.set_env(&pairs)?;
+                shown
+            }
+            Setting::Label(all) => {
+                let (pairs, shown) = self.pairs(all)?;
+                self.extend("Labels", pairs.iter().map(|(name, value)| (name, json!(value))));
+                shown
+            }
+            Setting::Cmd(command) => {
+                self.has_own_command = true;
+                self.set_command("Cmd", command)
+            }
+            Setting::Entrypoint(command) => {
+                if !self.has_own_command {
+                    self.config.remove("Cmd");
+                }
+                self.set_command("Entrypoint", command)
+            }
+            Setting::Expose(words) => {
+                let mut ports = BTreeSet::new();
+                for word in self.expand(&words.join(" "))?.split_whitespace() {
+                    ports.extend(self.ports(word)?);
+                }
+                self.add_to_set("ExposedPorts", &Vec::from_iter(ports))
+            }
+            Setting::Volume(paths) => {
+                let paths = paths.iter().map(|path| self.expand(path.trim()));
+                match paths.collect::<Result<Vec<_>, _>>()? {
+                    paths if paths.contains(&String::new()) => return Err(EMPTY_VOLUME.into()),
+                    paths => self.add_to_set("Volumes", &paths),
+                }
+            }
+            Setting::User(user) => self.expand(user).map(|user| self.set_text("User", user))?,
+            Setting::Workdir(path) => {
+                self.expand(path).map(|path| self.set_text("WorkingDir", self.absolute(&path)))?
+            }
+            Setting::StopSignal(signal) => match self.expand(signal)? {
+                signal if is_signal(&signal) => self.set_text("StopSignal", signal),
+                signal => return Err(format!("invalid signal: {signal}")),
+            },
+            Setting::Shell(words) => {
+                self.set("Shell", json!(words));
+                format!("[{}]", words.join(" "))
+            }
+            Setting::Healthcheck(check) => self.set_healthcheck(check),
+            Setting::Onbuild(text) => {
+                self.set("OnBuild", json!([self.list("OnBuild"), vec![text.clone()]].concat()));
+                text.clone()
+            }
+        })
+    }
+
+    /// An empty value removes the key.
+    pub(crate) fn set(&mut self, key: &str, value: Value) {
+        if [json!(""), json!([]), json!({})].contains(&value) {
+            self.config.remove(key);
+        } else {
+            self.config.insert(key.to_owned(), value);
+        }
+    }
+
+    fn set_text(&mut self, key: &str, text: String) -> String {
+        self.set(key, json!(text));
+        text
+    }
+
+    fn add_to_set(&mut self, key: &str, names: &[String]) -> String {
+        self.extend(key, names.iter().map(|name| (name, json!({}))));
+        format!("[{}]", names.join(" "))
+    }
+
+    fn pairs(&mut self, all: &Pairs) -> Result<(Vec<(String, String)>, String), String> {
+        let pair = |(name, value): &(String, String)| match self.expand(name)? {
+            name if name.is_empty() => Err("names can not be blank".to_owned()),
+            name => Ok((name, self.expand(value)?)),
+        };
+        let pairs = all.pairs.iter().map(pair).collect::<Result<Vec<_>, _>>()?;
+        let shown: Vec<String> =
+            pairs.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        Ok((pairs, shown.join(" ")))
+    }
+
+    fn set_command(&mut self, key: &str, command: &CommandLine) -> String {
+        if matches!(command, CommandLine::Shell(_)) && self.list("Shell").is_empty() {
+            let message = format!(
+                "JSON arguments recommended for {} to prevent unintended behavior related to \
+                 OS signals",
+                key.to_uppercase()
+            );
+            self.findings.push((Rule::JSONArgsRecommended, message));
+        }
+        let words = match command {
+            CommandLine::Shell(text) if text.is_empty() => Vec::new(),
+            _ => self.arguments(command),
+        };
+        self.set(key, json!(words));
+        format!("[{}]", words.iter().map(|word| format!("{word:?}")).collect::<Vec<_>>().join(" "))
+    }
+
+    fn set_healthcheck(&mut self, Healthcheck { test, periods, retries }: &Healthcheck) -> String {
+        let (mut check, mut shown) =
+            (json!({ "Test": test }), format!("Test:[{}]", test.join(" ")));
+        for (key, period) in
+            ["Interval", "Timeout", "StartPeriod", "StartInterval"].iter().zip(periods)
+        {
+            shown += &format!(" {key}:{}", types::go_duration(*period));
+            if period.0 > 0 {
+                check[key] = json!(period.0.saturating_mul(1_000_000));
+            }
+        }
+        if *retries > 0 {
+            check["Retries"] = json!(retries);
+        }
+        self.set("Healthcheck", check);
+        format!("{{{shown} Retries:{retries}}}")
+    }
+
+    fn ports(&mut self, word: &str) -> Result<Vec<String>, String> {
+        let own = word.rsplit(':').next().unwrap_or_default();
+        if own != word {
+            let message = format!(
+                "EXPOSE instruction should not define an IP address or host-port mapping, \
+                 found '{word}'"
+            );
+            self.findings.push((Rule::ExposeInvalidFormat, message));
+        }
+        let (range, written) =
+            own.trim_end_matches('/').split_once('/').unwrap_or((own.trim_end_matches('/'), "tcp"));
+        let protocol = written.to_lowercase();
+        if !["tcp", "udp", "sctp"].contains(&protocol.as_str()) {
+            return Err(format!("invalid proto: {written}"));
+        }
+        if protocol != written {
+            let message =
+                format!("Defined protocol '{word}' in EXPOSE instruction should be lowercase");
+            self.findings.push((Rule::ExposeProtoCasing, message));
+        }
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        match (first.parse::<u16>(), last.parse::<u16>()) {
+            (Ok(first), Ok(last)) if first <= last => {
+                self.charge(usize::from(last - first) * PORT_BYTES)?;
+                Ok((first..=last).map(|port| format!("{port}/{protocol}")).collect())
+            }
+            _ => Err(format!("invalid containerPort: {range}")),
+        }
+    }
+}
+
+fn is_signal(text: &str) -> bool {
+    let upper = text.to_uppercase();
+    let name = upper.strip_prefix("SIG").unwrap_or(&upper);
+    let is_up_to =
+        |text: &str, most: u8| text.parse().is_ok_and(|number| (1..=most).contains(&number));
+    is_up_to(text, 64)
+        || name.strip_prefix("RTMIN+").is_some_and(|offset| is_up_to(offset, 30))
+        || SIGNALS.split(' ').any(|known| known == name)
+}
+
+const SIGNALS: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM \
+    STKFLT CHLD CONT STOP TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS RTMIN RTMAX";
+const EXPANDED_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Memory of one exposed port, about.
+const PORT_BYTES: usize = 64;

@@ -1,0 +1,7 @@
+//! Parser and planner, without a daemon. `tests/builds` compares whole images with BuildKit's.
+
+#![allow(clippy::unwrap_used)]
+
+mod changes;
+mod patterns;
+mod plans;

@@ -1,0 +1,130 @@
+//! Plans, checks and limits that the recorded cases do not show.
+
+use dockerfile::plan::{Plan, Work};
+use dockerfile::{
+    BaseImage, Checks, Decision, Dockerfile, Error, Facts, GitSource, Options, Platform, decide,
+};
+use serde_json::json;
+
+/// The image `arm` is of another platform, and `trigger` copies from one more image.
+fn plan_with(text: &str, args: &[(&str, &str)], checks: &mut Checks) -> Result<Plan, Error> {
+    let platform = Platform::parse("linux/amd64", &Platform::default())?;
+    let args = args.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+    let options = Options {
+        args,
+        build_platform: platform.clone(),
+        target_platform: platform,
+        ..Options::default()
+    };
+    let (file, mut facts) = (Dockerfile::parse(text, &options.args, checks)?, Facts::default());
+    loop {
+        let needed = match decide(&file, &options, &facts, checks)? {
+            Decision::Plan(plan) => return Ok(*plan),
+            Decision::Need(needed) => needed,
+        };
+        for request in needed.into_keys() {
+            let id = request.reference.clone();
+            let triggers = id.contains("trigger").then_some(["COPY --from=tools /t /"]);
+            let document = json!({
+                "os": "linux", "architecture": if id.contains("arm") { "arm64" } else { "amd64" },
+                "config": { "OnBuild": triggers },
+            });
+            facts.images.insert(request, BaseImage { id, document });
+        }
+    }
+}
+
+fn plan(text: &str) -> Result<Plan, Error> {
+    plan_with(text, &[], &mut Checks::default())
+}
+
+#[test]
+fn only_reached_stages_are_planned_and_only_named_paths_travel() {
+    let text = "FROM unused\nCOPY big /\nFROM trigger AS one\nENV A=1\nCOPY --parents a/**/b \
+        ./c /\n\
+                FROM scratch\nCOPY --from=one /a /\nRUN --mount=source=d,target=/d echo $A";
+    let plan = plan(text).unwrap();
+    let shown =
+        plan.steps.iter().skip(1).map(|step| format!("{} {:?}", step.name, step.work.inputs()));
+    assert_eq!(
+        Vec::from_iter(shown),
+        [
+            "[one 1/3] FROM docker.io/library/trigger:latest []",
+            "FROM docker.io/library/tools:latest []",
+            "[one 2/3] COPY --from=tools /t / [2, 1]",
+            "[internal] load build context []",
+            "[one 3/3] COPY --parents a/**/b ./c / [4, 4, 3]",
+            "[stage-2 1/2] COPY --from=one /a / [5, 0]",
+            "[stage-2 2/2] RUN --mount=source=d,target=/d echo $A [4, 6]",
+        ]
+    );
+    assert_eq!(json!(plan.steps[4].work)["Context"]["paths"], json!(["a", "c", "d"]));
+}
+
+#[test]
+fn proxies_count_for_the_cache_only_when_they_are_named() {
+    let key = |text, value| {
+        let plan = plan_with(text, &[("HTTP_PROXY", value)], &mut Checks::default()).unwrap();
+        json!(plan.steps[plan.target].work)
+    };
+    assert_eq!(key("FROM a\nRUN b", "1"), key("FROM a\nRUN b", "2"));
+    assert_ne!(
+        key("FROM a\nARG HTTP_PROXY\nRUN b", "1"),
+        key("FROM a\nARG HTTP_PROXY\nRUN b", "2")
+    );
+}
+
+#[test]
+fn further_rules_warn() {
+    for (text, rules) in [
+        ("FROM arm", "InvalidBaseImagePlatform"),
+        ("FROM a${SUFFIX}", "UndefinedArgInFrom"),
+        ("# check=experimental=all\n\n# The base\nFROM a AS base", "InvalidDefinitionDescription"),
+        ("# check=experimental=all\n\n# base is it\nFROM a AS base", ""),
+        ("FROM a\n# check=skip=JSONArgsRecommended\nCMD a\nENTRYPOINT b", "JSONArgsRecommended"),
+    ] {
+        let mut checks = Checks::default();
+        plan_with(text, &[], &mut checks).unwrap();
+        assert_eq!(
+            checks.warnings().map(|warning| warning.rule.name()).collect::<String>(),
+            rules,
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn unsupported_and_endless_files_are_refused() {
+    let chain: String = (0..99).map(|at| format!("FROM s{at} AS s{}\n", at + 1)).collect();
+    let copies: String = (0..99).map(|at| format!("FROM a\nCOPY --from={at} / /\n")).collect();
+    let long = format!("FROM a\nENV A={}\n", "x".repeat(60_000));
+    for (text, words) in [
+        ("# syntax=other/frontend\nFROM a", "syntax=other/frontend is not supported"),
+        ("FROM arm\nRUN a", "cannot run programs of linux/arm64"),
+        ("FROM a\nRUN --device=a,b c", "invalid device"),
+        ("FROM a\nADD --checksum=md5:1 http://h/f /", "invalid checksum"),
+        ("FROM a\nRUN --mount=type=tmpfs,target=/t,uid=1 c", "unexpected key 'uid'"),
+        (&chain, "64 deep"),
+        (&format!("FROM a\n{copies}"), "64 deep"),
+        (&format!("{long}{}", "LABEL a=$A\n".repeat(999)), "expand to more than"),
+        (&format!("{long}ENV B=${{A//*y/z}}"), "too long for this pattern"),
+    ] {
+        assert!(plan(text).unwrap_err().message.contains(words), "{words}");
+    }
+}
+
+#[test]
+fn remote_sources_are_told_apart_and_keep_their_passwords() {
+    let git = |text| {
+        GitSource::parse(text).unwrap().map(|git| [git.remote, git.reference, git.subdir].join(" "))
+    };
+    assert_eq!(git("git@h:a/b.git#v1:dir").unwrap(), "git@h:a/b.git v1 dir");
+    assert_eq!(git("https://h/b.git?tag=v1&subdir=d").unwrap(), "https://h/b.git refs/tags/v1 d");
+    assert_eq!([git("https://h/b.tar"), git("dir/a@b:c"), git("b.git")], [None, None, None]);
+    let plan = plan("FROM a\nADD https://me:hidden@h/..%2F..%2Fa%20b?c /").unwrap();
+    assert!(matches!(&plan.steps[2].work, Work::Download { name, .. } if name == "a b"));
+    assert!(
+        !format!("{:?}{}{}", plan.history, plan.steps[2].name, plan.steps[3].name)
+            .contains("hidden")
+    );
+}

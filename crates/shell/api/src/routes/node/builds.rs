@@ -1,0 +1,114 @@
+//! The doors of the builder, and its cache.
+//!
+//! Owns: `/grpc`, `/session` and `/build/prune`. Does not know: how anything is built.
+//! Invariant: a connection that is taken over needs the right of its strongest call.
+
+pub(crate) mod classic;
+
+use std::sync::Arc;
+
+use base::time::rfc3339_ns;
+use builder::Builder;
+use buildkit::proto::{PruneRequest, Timestamp, UsageRecord};
+use buildkit::{Backend, Failure};
+use engine::{Answer, ApiRequest, HijackedStream};
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use http::{HeaderValue, header};
+use serde_json::{Value, json};
+use tracing::Instrument;
+use types::{ErrorCode, Fault};
+
+use crate::server::Server;
+
+/// The builder, and the server of its protocol.
+pub(crate) struct Builds {
+    builder: Arc<Builder>,
+    protocol: buildkit::Server,
+}
+
+impl Builds {
+    pub(crate) fn new(builder: Builder) -> Self {
+        let builder = Arc::new(builder);
+        Self { protocol: buildkit::Server::new(builder.clone()), builder }
+    }
+
+    pub(crate) async fn usage(&self) -> Result<Vec<UsageRecord>, Fault> {
+        self.builder.usage(PruneRequest::default()).await.map_err(refusal)
+    }
+}
+
+pub(crate) async fn grpc(server: Server, request: ApiRequest) -> Answer {
+    let protocol = server.builds().protocol.clone();
+    upgrade(request, |stream| protocol.serve(Box::new(stream)).boxed())
+}
+
+pub(crate) async fn session(server: Server, request: ApiRequest) -> Answer {
+    let (protocol, headers) = (server.builds().protocol.clone(), request.headers().clone());
+    upgrade(request, |stream| protocol.attach(headers, Box::new(stream)).boxed())
+}
+
+fn upgrade(
+    mut request: ApiRequest,
+    speak: impl FnOnce(HijackedStream) -> BoxFuture<'static, ()> + Send + 'static,
+) -> Answer {
+    let hijack = request
+        .hijack()
+        .ok_or_else(|| Fault::invalid("Upgrade", "the header is missing: write h2c"))?;
+    let (mut response, taken) = hijack.grant("application/grpc");
+    response.headers_mut().insert(header::UPGRADE, HeaderValue::from_static("h2c"));
+    let spoken = async {
+        if let Some(stream) = taken.await {
+            speak(stream).await;
+        }
+    };
+    tokio::spawn(spoken.in_current_span());
+    Ok(response)
+}
+
+pub(crate) async fn prune(server: Server, request: ApiRequest) -> Answer {
+    let (query, now) = (&request.query, server.node().now());
+    // `system prune` sends its label filters to every kind of object.
+    let filters = query.filters(&[&FIELDS[..], &["until", "label", "label!"]].concat())?;
+    let terms = |field: &&'static str| {
+        let (field, operator) = (*field, if *field == "id" { "~=" } else { "==" });
+        filters.values(field).iter().map(move |value| format!("{field}{operator}{value}"))
+    };
+    let bytes = |name| query.number::<i64>(name).map(Option::unwrap_or_default);
+    let age_ms = engine::until(&filters, now)?.map_or(0, |until| now.since(until).0);
+    let choice = PruneRequest {
+        filter: vec![Vec::from_iter(FIELDS.iter().flat_map(terms)).join(",")],
+        all: query.flag("all"),
+        keep_duration: (age_ms as i64).saturating_mul(1_000_000),
+        reserved_space: bytes("reserved-space")?.max(bytes("keep-storage")?),
+        max_used_space: bytes("max-used-space")?,
+        min_free_space: bytes("min-free-space")?,
+    };
+    let removed = match filters.values("label") {
+        [] => server.builds().protocol.prune(choice).await.map_err(refusal)?,
+        _ => Vec::new(),
+    };
+    let ids = Vec::from_iter(removed.iter().map(|record| record.id.clone()));
+    let reclaimed: i64 =
+        removed.iter().filter(|record| !record.shared).map(|record| record.size).sum();
+    let report =
+        json!({ "CachesDeleted": (!ids.is_empty()).then_some(&ids), "SpaceReclaimed": reclaimed });
+    Ok(engine::pruned(&request, &ids, &report))
+}
+
+/// A record of the cache in `/system/df`.
+pub(crate) fn shown(record: &UsageRecord) -> Value {
+    let time = |at: Option<Timestamp>| at.map(|at| rfc3339_ns(at.ns()));
+    json!({
+        "ID": record.id, "Type": record.record_type, "Description": record.description,
+        "InUse": record.in_use, "Shared": record.shared, "Size": record.size,
+        "CreatedAt": time(record.created_at), "LastUsedAt": time(record.last_used_at),
+        "UsageCount": record.usage_count,
+    })
+}
+
+fn refusal(failure: Failure) -> Fault {
+    Fault::new(ErrorCode::Invalid, failure.message)
+}
+
+const FIELDS: [&str; 6] = ["id", "type", "description", "inuse", "shared", "private"];

@@ -1,0 +1,89 @@
+//! The result of a build before it is exported.
+//!
+//! Owns: its kinds, and the finished configuration of an image. Does not know: exporters.
+//! Invariant: all times in an image are those of its layers, so a cached build has the same id.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use base::time::{parse_rfc3339_ns, rfc3339_ns};
+use buildkit::{Artifact, Failure};
+use dockerfile::plan::Plan;
+use dockerfile::report::Report;
+use runtime::build::Snapshot;
+use serde_json::{Value, json};
+
+use crate::Result;
+use crate::cache::Stack;
+use crate::tree::Tree;
+
+pub(crate) enum Outcome {
+    Image { config_json: String, snapshot: Snapshot },
+    Report(Report),
+    Files(Tree),
+}
+
+impl Outcome {
+    pub(crate) fn of(artifact: &dyn Artifact) -> Result<&Self> {
+        (artifact as &dyn Any)
+            .downcast_ref()
+            .ok_or_else(|| Failure::new("the result is not of this builder"))
+    }
+}
+
+impl Artifact for Outcome {
+    fn metadata(&self) -> BTreeMap<String, String> {
+        let entries = match self {
+            Self::Image { config_json, .. } => vec![("containerimage.config", config_json.clone())],
+            Self::Report(Report { json, text, status }) => vec![
+                ("result.json", format!("{json:#}")),
+                ("result.txt", text.clone()),
+                ("result.statuscode", status.to_string()),
+                ("version", "1.0.0".into()),
+            ],
+            Self::Files(_) => Vec::new(),
+        };
+        entries.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
+    }
+
+    fn locate(&self, path: &str) -> Result<PathBuf> {
+        match self {
+            Self::Files(tree) => Ok(tree.locate(path)?),
+            _ => Err(Failure::new("files of a result can only be read with --output")),
+        }
+    }
+}
+
+/// The plan's image with its layers and history. `epoch_ns` replaces the times of this build.
+pub(crate) fn configuration(plan: &Plan, stack: &Stack, epoch_ns: Option<u64>) -> Value {
+    let (mut image, diff_ids) = (plan.image.clone(), stack.snapshot.diff_ids());
+    let mut history = image["history"].as_array().cloned().unwrap_or_default();
+    // A history has an entry for each layer.
+    let described = history.iter().filter(|entry| entry["empty_layer"] != true).count();
+    history.extend(vec![json!({}); diff_ids.len().saturating_sub(described + stack.stamps.len())]);
+    let of_base = image["created"].as_str().and_then(parse_rfc3339_ns);
+    let mut times = stack.stamps.iter().map(|stamp| stamp.created_ns).peekable();
+    let mut created_ns = times.peek().copied().or(of_base).unwrap_or(0);
+    for entry in &plan.history {
+        created_ns = created_ns.max(times.next_if(|_| entry.has_layer).unwrap_or(0));
+        let created = rfc3339_ns(epoch_ns.unwrap_or(created_ns));
+        let mut shown =
+            json!({ "created": created, "created_by": entry.created_by, "comment": COMMENT });
+        if !entry.has_layer {
+            shown["empty_layer"] = true.into();
+        }
+        history.push(shown);
+    }
+    let fields = image.as_object_mut().into_iter();
+    fields.for_each(|fields| fields.retain(|key, _| KEPT_FIELDS.contains(&key.as_str())));
+    image["created"] = rfc3339_ns(epoch_ns.unwrap_or(created_ns)).into();
+    image["history"] = history.into();
+    image["rootfs"] = json!({ "type": "layers", "diff_ids": diff_ids });
+    image.sort_all_objects();
+    image
+}
+
+const COMMENT: &str = "buildkit.dockerfile.v0";
+/// Other fields of the base tell how that was made.
+const KEPT_FIELDS: [&str; 5] = ["architecture", "os", "variant", "author", "config"];

@@ -1,0 +1,120 @@
+//! Images that a build begins with or copies from.
+//!
+//! Owns: where a name is looked up: another target, the cluster, this node, its registry.
+//! Does not know: stages.
+//! Invariant: layers are pulled only when a step needs them, and are those of the planned id.
+
+use buildkit::{Failure, Input, Vertex, digest};
+use dockerfile::{BaseImage, ImageRequest, Platform};
+use futures::TryStreamExt;
+use ports::runtime::{PullItem, RegistryAuth, Runtime};
+use runtime::build::Snapshot;
+use types::ImageName;
+
+use crate::artifact::Outcome;
+use crate::{Build, Result};
+
+impl<'a> Build<'a> {
+    pub(crate) async fn resolve_image(self, request: &ImageRequest) -> Result<BaseImage> {
+        let reference = &request.reference;
+        if let Some((config_json, _)) = self.input(reference)? {
+            return base_image(config_json.as_bytes());
+        }
+        let vertex = self.job.vertex(&format!("[internal] load metadata for {reference}"));
+        let found = vertex
+            .run(self.find_image(request, self.job.attr("image-resolve-mode") == "pull"))
+            .await;
+        found.map_err(|failure| {
+            failure.during(&format!("failed to resolve source metadata for {reference}"))
+        })
+    }
+
+    pub(crate) async fn find_image(
+        self,
+        ImageRequest { reference, platform }: &ImageRequest,
+        skips_local: bool,
+    ) -> Result<BaseImage> {
+        self.check_policy(format!("docker-image://{reference}"), <_>::default()).await?;
+        let is_native = platform.is_like(&self.builder.platform);
+        if !skips_local {
+            self.node().provide_image(reference).await.map_err(Failure::new)?;
+            if let Some(record) =
+                self.runtime().find_image(reference).await.map_err(Failure::new)?
+            {
+                let image =
+                    BaseImage { id: record.id, ..base_image(record.config_json.as_bytes())? };
+                if is_native || Platform::of_image(&image.document).is_like(platform) {
+                    return Ok(image);
+                }
+            }
+        }
+        if !is_native {
+            let own = &self.builder.platform;
+            return Err(format!(
+                "this node is {own} and pulls no images of {platform}: load it first"
+            )
+            .into());
+        }
+        base_image(
+            &self
+                .runtime()
+                .remote_config(reference, self.login(reference).await?)
+                .await
+                .map_err(Failure::new)?,
+        )
+    }
+
+    pub(crate) async fn image_layers(
+        self,
+        reference: &str,
+        id: &str,
+        vertex: &Vertex,
+    ) -> Result<Snapshot> {
+        if let Some((_, snapshot)) = self.input(reference)? {
+            return Ok(snapshot.clone());
+        }
+        if let Ok(snapshot) = self.runtime().pin_image(id).await {
+            return Ok(snapshot);
+        }
+        let mut items = self.runtime().pull_image(reference, self.login(reference).await?);
+        while let Some(PullItem::Progress(step)) = items.try_next().await.map_err(Failure::new)? {
+            match step.status.as_str() {
+                "Downloading" => vertex.count(&step.id, step.current, step.total),
+                _ if step.total > 0 => vertex.done(&step.id, step.total),
+                _ => {}
+            }
+        }
+        let changed = |_| format!("{reference} has changed during the build: build again").into();
+        self.runtime().pin_image(id).await.map_err(changed)
+    }
+
+    /// The result of another target, if the reference names one.
+    fn input(self, reference: &str) -> Result<Option<(&'a str, &'a Snapshot)>> {
+        let Some(key) = reference.strip_prefix("input:") else { return Ok(None) };
+        if let Some(Input::Artifact(artifact)) = self.job.inputs.get(key)
+            && let Outcome::Image { config_json, snapshot } = Outcome::of(&**artifact)?
+        {
+            return Ok(Some((config_json, snapshot)));
+        }
+        Err(format!("the client has sent no result for {reference}").into())
+    }
+
+    async fn login(self, reference: &str) -> Result<Option<RegistryAuth>> {
+        let registry = ImageName::parse(reference).map_err(Failure::new)?.registry;
+        if let Some(login) = self.job.logins.get(&registry) {
+            return Ok(RegistryAuth::of_json(login.as_bytes()));
+        }
+        let Some(client) = &self.job.client else { return Ok(None) };
+        Ok(client.credentials(&registry).await?.map(|login| match login.username.as_str() {
+            "" => RegistryAuth::IdentityToken(login.secret),
+            _ => RegistryAuth::Password { username: login.username, password: login.secret },
+        }))
+    }
+}
+
+fn base_image(config: &[u8]) -> Result<BaseImage> {
+    Ok(BaseImage {
+        id: digest(config),
+        document: serde_json::from_slice(config).map_err(Failure::new)?,
+    })
+}

@@ -1,0 +1,257 @@
+//! The build cache: results of steps by their keys, cache mounts, and copies of contexts.
+//!
+//! Owns: `build/` in the data directory, and its upkeep. Does not know: how keys are made.
+//! Invariant: a record is written to disk only after its layers were synced. A crash loses the
+//! records of the last moments, and never leaves a wrong one.
+
+mod database;
+mod folders;
+mod prune;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use buildkit::Failure;
+use runtime::ContainerRuntime;
+use runtime::build::{Layer, Snapshot};
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Notify, OwnedMutexGuard};
+
+use self::database::Row;
+use self::folders::Folder;
+use crate::{Config, Result, blocking, locked};
+
+pub struct Cache {
+    runtime: ContainerRuntime,
+    dir: PathBuf,
+    bytes_max: u64,
+    index: Mutex<Index>,
+    /// Held while the disk is brought up to the index.
+    saving: Mutex<()>,
+    /// A build has ended.
+    due: Arc<Notify>,
+}
+
+#[derive(Default)]
+struct Index {
+    records: BTreeMap<String, Record>,
+    /// By the names of their directories.
+    folders: BTreeMap<String, Folder>,
+    /// Keys of records and folders whose rows are out of date.
+    unsaved: BTreeSet<String>,
+    /// Layers were added since the last sync.
+    has_new_layers: bool,
+    /// Time of the last prune by a user.
+    pruned_ns: u64,
+    turns: BTreeMap<String, Weak<tokio::sync::Mutex<()>>>,
+    builds: Vec<Weak<RunningBuild>>,
+}
+
+struct Record {
+    stack: Stack,
+    usage: Usage,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Usage {
+    description: String,
+    stored_ns: u64,
+    used_ns: u64,
+    uses: u64,
+}
+
+/// The result of a step.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Stack {
+    pub(crate) snapshot: Snapshot,
+    /// One for each layer above the base image.
+    pub(crate) stamps: Vec<Stamp>,
+}
+
+/// The keys and the time with which a layer was first made.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Stamp {
+    pub(crate) recipe: String,
+    pub(crate) content: String,
+    pub(crate) created_ns: u64,
+}
+
+/// Keeps everything that is used from now on out of a prune.
+pub(crate) struct RunningBuild {
+    begun_ns: u64,
+    due: Arc<Notify>,
+}
+
+impl Drop for RunningBuild {
+    fn drop(&mut self) {
+        self.due.notify_one();
+    }
+}
+
+impl Stack {
+    pub(crate) fn top(&self) -> Option<(Layer, Stamp)> {
+        self.snapshot.layers().last().cloned().zip(self.stamps.last().cloned())
+    }
+}
+
+impl Usage {
+    fn new(description: &str) -> Self {
+        let now_ns = buildkit::now().ns();
+        let description = description.chars().take(DESCRIPTION_CHARS_MAX).collect();
+        Self { description, stored_ns: now_ns, used_ns: now_ns, uses: 1 }
+    }
+
+    fn touch(&mut self) {
+        (self.used_ns, self.uses) = (buildkit::now().ns(), self.uses + 1);
+    }
+}
+
+impl Cache {
+    /// To be called before anything else uses the runtime, whose first sweep would take the layers.
+    pub async fn open(
+        runtime: &ContainerRuntime,
+        data_dir: &Path,
+        config: Config,
+    ) -> Result<Arc<Self>> {
+        let dir = data_dir.join("build");
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir.join(folders::DIR))?;
+        let disk = nix::sys::statvfs::statvfs(&dir).map_err(Failure::new)?;
+        let bytes_max = config.cache_bytes_max.unwrap_or(disk.blocks() * disk.fragment_size() / 10);
+        let mut index = Index::default();
+        for (key, row) in database::read(&dir) {
+            match row {
+                Row::Step { layers, stamps, usage } => match runtime.pin(layers).await {
+                    Ok(snapshot) => drop(
+                        index
+                            .records
+                            .insert(key, Record { stack: Stack { snapshot, stamps }, usage }),
+                    ),
+                    Err(_) => drop(index.unsaved.insert(key)),
+                },
+                Row::Mount(label) => drop(index.folders.insert(key, Folder::new(label))),
+                Row::Pruned { at_ns } => index.pruned_ns = at_ns,
+            }
+        }
+        let (saving, due) = Default::default();
+        Ok(Arc::new(Self {
+            runtime: runtime.clone(),
+            dir,
+            bytes_max,
+            index: Mutex::new(index),
+            saving,
+            due,
+        }))
+    }
+
+    /// Holds the cache to its limit and saves it, at the start and after builds. Never returns.
+    pub async fn keep(self: Arc<Self>) {
+        loop {
+            Arc::clone(&self).tidy().await;
+            self.due.notified().await;
+            tokio::time::sleep(UPKEEP_DELAY).await;
+        }
+    }
+
+    /// One round of the upkeep.
+    pub async fn tidy(self: Arc<Self>) {
+        let tidied = blocking(move || {
+            self.enforce_limits();
+            self.save()
+        });
+        if let Err(failure) = tidied.await {
+            tracing::warn!(%failure, "the build cache is not saved");
+        }
+    }
+
+    pub(crate) fn begin_build(&self) -> Arc<RunningBuild> {
+        let build =
+            Arc::new(RunningBuild { begun_ns: buildkit::now().ns(), due: Arc::clone(&self.due) });
+        let builds = &mut locked(&self.index).builds;
+        builds.retain(|build| build.strong_count() > 0);
+        builds.push(Arc::downgrade(&build));
+        build
+    }
+
+    /// With the time at which it was stored.
+    pub(crate) fn find(&self, key: &str) -> Option<(Stack, u64)> {
+        let index = &mut *locked(&self.index);
+        let record = index.records.get_mut(key)?;
+        record.usage.touch();
+        index.unsaved.insert(key.to_owned());
+        Some((record.stack.clone(), record.usage.stored_ns))
+    }
+
+    pub(crate) fn store(&self, key: &str, stack: &Stack, description: &str) {
+        let mut index = locked(&self.index);
+        index.records.insert(
+            key.to_owned(),
+            Record { stack: stack.clone(), usage: Usage::new(description) },
+        );
+        index.unsaved.insert(key.to_owned());
+        index.has_new_layers = true;
+    }
+
+    /// Waits for another build that performs the step with this key.
+    pub(crate) async fn turn(&self, key: &str) -> OwnedMutexGuard<()> {
+        let turn = {
+            let turns = &mut locked(&self.index).turns;
+            turns.retain(|_, turn| turn.strong_count() > 0);
+            let turn = turns.get(key).and_then(Weak::upgrade).unwrap_or_default();
+            turns.insert(key.to_owned(), Arc::downgrade(&turn));
+            turn
+        };
+        turn.lock_owned().await
+    }
+
+    pub(crate) fn pruned_ns(&self) -> u64 {
+        locked(&self.index).pruned_ns
+    }
+
+    /// Deletes first: on a full disk nothing can be written before there is room. Blocks.
+    fn save(&self) -> Result<()> {
+        let _alone = locked(&self.saving);
+        self.runtime.sweep_layers();
+        self.sweep_folders()?;
+        let (rows, has_new_layers) = {
+            let mut index = locked(&self.index);
+            let keys = std::mem::take(&mut index.unsaved).into_iter();
+            (
+                Vec::from_iter(keys.map(|key| (index.row(&key), key))),
+                std::mem::take(&mut index.has_new_layers),
+            )
+        };
+        let synced =
+            if has_new_layers { self.runtime.sync_layers().map_err(Failure::new) } else { Ok(()) };
+        synced.and_then(|()| database::write(&self.dir, &rows)).inspect_err(|_| {
+            let mut index = locked(&self.index);
+            index.unsaved.extend(rows.into_iter().map(|(_, key)| key));
+            index.has_new_layers = true;
+        })
+    }
+}
+
+impl Index {
+    fn row(&self, key: &str) -> Option<Row> {
+        if let Some(Record { stack, usage }) = self.records.get(key) {
+            let (layers, stamps) = (stack.snapshot.layers().to_vec(), stack.stamps.clone());
+            return Some(Row::Step { layers, stamps, usage: usage.clone() });
+        }
+        let mount = self
+            .folders
+            .get(key)
+            .map(|folder| &folder.label)
+            .filter(|label| label.mount_id.is_some());
+        mount
+            .cloned()
+            .map(Row::Mount)
+            .or((key == PRUNED_KEY).then_some(Row::Pruned { at_ns: self.pruned_ns }))
+    }
+}
+
+const PRUNED_KEY: &str = "pruned";
+const DESCRIPTION_CHARS_MAX: usize = 500;
+/// Lets a build export, and the next one begin, before the disk is synced.
+const UPKEEP_DELAY: Duration = Duration::from_secs(2);

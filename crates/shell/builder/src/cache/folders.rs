@@ -1,0 +1,140 @@
+//! Directories that builds change in place: cache mounts, and copies of contexts.
+//!
+//! Owns: their locks and sizes. Does not know: their content.
+//! Invariant: a directory that the index does not name is deleted. Contexts are not saved, so a
+//! power cut cannot leave one with empty files that look current.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use dockerfile::plan::Sharing;
+use serde::{Deserialize, Serialize};
+use tokio::sync::RwLock;
+
+use super::{Cache, Usage};
+use crate::tree::{Digests, Tree, set_mode};
+use crate::{Result, locked};
+
+pub(super) struct Folder {
+    pub(super) label: Label,
+    /// Each user, and each who waits, has a clone.
+    lock: Arc<RwLock<()>>,
+    digests: Digests,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct Label {
+    /// Several folders have one key when it was wanted twice at once. Empty: nobody finds it again.
+    pub(super) key: String,
+    /// `None` for a context.
+    pub(super) mount_id: Option<String>,
+    /// `None`: used since it was measured.
+    pub(super) bytes: Option<u64>,
+    pub(super) usage: Usage,
+}
+
+impl Folder {
+    pub(super) fn new(label: Label) -> Self {
+        Self { label, lock: Arc::default(), digests: Digests::default() }
+    }
+
+    pub(super) fn is_in_use(&self) -> bool {
+        Arc::strong_count(&self.lock) > 1
+    }
+}
+
+impl Cache {
+    /// The copy of a client's directory, for one build alone.
+    pub(crate) fn context(&self, key: &str, name: &str) -> Result<Tree> {
+        let usage = Usage::new(&format!("local source for {name}"));
+        let (path, lock, digests) = self.take(
+            Label { key: key.into(), mount_id: None, bytes: None, usage },
+            Sharing::Private,
+        )?;
+        let mut tree = Tree::new(path, lock);
+        tree.digests = digests;
+        Ok(tree)
+    }
+
+    pub(crate) async fn mount(&self, key: &str, id: &str, sharing: Sharing) -> Result<Tree> {
+        let usage = Usage::new(&format!("cached mount {id}"));
+        let (path, lock, _) = self.take(
+            Label { key: key.into(), mount_id: Some(id.into()), bytes: None, usage },
+            sharing,
+        )?;
+        Ok(match sharing {
+            Sharing::Shared => Tree::new(path, lock.read_owned().await),
+            Sharing::Locked | Sharing::Private => Tree::new(path, lock.write_owned().await),
+        })
+    }
+
+    /// The next step with this mount begins with an empty one.
+    pub(crate) fn forget_mount(&self, id: &str) {
+        let index = &mut *locked(&self.index);
+        for (name, folder) in index
+            .folders
+            .iter_mut()
+            .filter(|(_, folder)| folder.label.mount_id.as_deref() == Some(id))
+        {
+            folder.label.key.clear();
+            index.unsaved.insert(name.clone());
+        }
+    }
+
+    fn take(&self, label: Label, sharing: Sharing) -> Result<(PathBuf, Arc<RwLock<()>>, Digests)> {
+        let index = &mut *locked(&self.index);
+        let fits = |folder: &Folder| {
+            folder.label.key == label.key && !(sharing == Sharing::Private && folder.is_in_use())
+        };
+        let known = index
+            .folders
+            .iter()
+            .filter(|(_, folder)| fits(folder))
+            .min_by_key(|(_, folder)| folder.label.usage.stored_ns);
+        let name = known.map_or_else(buildkit::random_id, |(name, _)| name.clone());
+        let path = self.dir.join(DIR).join(&name);
+        std::fs::create_dir_all(&path).and_then(|()| set_mode(&path, 0o755))?;
+        index.unsaved.insert(name.clone());
+        let folder = index
+            .folders
+            .entry(name)
+            .and_modify(|folder| folder.label.usage.touch())
+            .or_insert(Folder::new(label));
+        folder.label.bytes = None;
+        Ok((path, Arc::clone(&folder.lock), Arc::clone(&folder.digests)))
+    }
+
+    /// Blocks.
+    pub(super) fn measure_folders(&self) {
+        let changed = |(name, folder): (&String, &Folder)| {
+            (folder.label.bytes.is_none() && !folder.is_in_use())
+                .then(|| (name.clone(), folder.label.usage.uses))
+        };
+        let all = Vec::from_iter(locked(&self.index).folders.iter().filter_map(changed));
+        for (name, uses) in all {
+            let bytes = runtime::build::directory_bytes(&self.dir.join(DIR).join(&name));
+            if let Some(folder) = locked(&self.index)
+                .folders
+                .get_mut(&name)
+                .filter(|folder| folder.label.usage.uses == uses)
+            {
+                folder.label.bytes = Some(bytes);
+            }
+        }
+    }
+
+    /// Blocks.
+    pub(super) fn sweep_folders(&self) -> Result<()> {
+        for entry in self.dir.join(DIR).read_dir()? {
+            let entry = entry?;
+            let is_known =
+                locked(&self.index).folders.contains_key(&*entry.file_name().to_string_lossy());
+            if !is_known {
+                std::fs::remove_dir_all(entry.path())?;
+            }
+        }
+        Ok(())
+    }
+}
+
+pub(super) const DIR: &str = "folders";

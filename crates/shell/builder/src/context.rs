@@ -1,0 +1,311 @@
+//! Build contexts and downloads.
+//!
+//! Owns: getting the Dockerfile, the ignore file and the files, from the client or from a URL.
+//! Does not know: what is copied from them.
+//! Invariant: files of a context belong to root.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::{Duration, UNIX_EPOCH};
+
+use buildkit::{Failure, FileFilter, Input, Vertex};
+use bytes::Bytes;
+use dockerfile::plan::CONTEXT;
+use dockerfile::report::Source;
+use dockerfile::{GitSource, Patterns, is_url, parse_ignore_file};
+use futures::TryStreamExt;
+use futures::stream::BoxStream;
+use runtime::build::{is_archive, unpack_archive};
+use tokio::io::AsyncWriteExt;
+
+use crate::options::is_on;
+use crate::tree::{Tree, set_mode};
+use crate::{Build, Result, blocking};
+
+/// A context that has arrived in one piece.
+pub struct Upload(pub(crate) Tree);
+
+pub(crate) struct Contexts<'a> {
+    build: Build<'a>,
+    named: &'a BTreeMap<String, String>,
+    /// The main context, unless it is a directory of the client.
+    main: Option<Tree>,
+    pub(crate) ignored: Vec<String>,
+}
+
+impl<'a> Contexts<'a> {
+    /// Returns the Dockerfile too, and the vertex that its warnings belong to.
+    pub(crate) async fn open(
+        build: Build<'a>,
+        named: &'a BTreeMap<String, String>,
+        upload: Option<Upload>,
+    ) -> Result<(Self, Source, Vertex)> {
+        let (job, name, is_upload) =
+            (build.job, build.attr_or("filename", "Dockerfile"), upload.is_some());
+        let main = match (upload, job.inputs.get(CONTEXT), job.attr(CONTEXT)) {
+            (Some(Upload(tree)), ..) => Some(tree),
+            (None, Some(Input::Remote(url)), _) => Some(build.remote_context(url).await?),
+            (None, _, "") => None,
+            (None, _, url) => Some(build.remote_context(url).await?),
+        };
+        let main = main.map(|tree| tree.below(job.attr("contextsubdir"))).transpose()?;
+        let vertex = job.vertex(&format!("[internal] load build definition from {name}"));
+        let folder = main.as_ref().filter(|_| job.attr("dockerfilekey").is_empty());
+        let general = async {
+            let vertex = job.vertex("[internal] load .dockerignore");
+            match &main {
+                None => {
+                    vertex
+                        .run(build.ignore_file(build.attr_or("contextkey", CONTEXT), &vertex))
+                        .await
+                }
+                Some(_) => Ok(Vec::new()),
+            }
+        };
+        let ((source, own), general) =
+            futures::try_join!(vertex.run(build.dockerfile(name, folder, &vertex)), general)?;
+        if let Some(tree) = main.as_ref().filter(|_| is_upload) {
+            remove_if_ignored(tree, [name, IGNORE_FILE])?;
+        }
+        let ignored = own.filter(|_| main.is_none()).unwrap_or(general);
+        Ok((Self { build, named, main, ignored }, source, vertex))
+    }
+
+    pub(crate) async fn load(
+        &self,
+        name: &str,
+        paths: &BTreeSet<String>,
+        vertex: &Vertex,
+    ) -> Result<Tree> {
+        let build = self.build;
+        let (directory, exclude) =
+            match (self.named.get(name).filter(|_| name != CONTEXT), &self.main) {
+                (None, Some(tree)) => return Ok(tree.clone()),
+                (None, None) => (build.attr_or("contextkey", CONTEXT), self.ignored.clone()),
+                (Some(value), _) => match value.strip_prefix("local:") {
+                    Some(directory) => {
+                        (directory, build.ignore_file(directory, &build.job.vertex("")).await?)
+                    }
+                    None => return build.remote_context(value).await,
+                },
+            };
+        let client = build.job.back_channel()?;
+        // A named context has a key of its own.
+        let key = [
+            &client.shared_key,
+            directory,
+            build.job.attr(&format!("sharedkey:localdir:{directory}")),
+        ];
+        let tree = match client.shared_key.as_str() {
+            "" => Tree::scratch(build.runtime())?,
+            _ => build.cache().context(&crate::key_of(&key), directory)?,
+        };
+        let paths =
+            if paths.contains(".") { Vec::new() } else { Vec::from_iter(paths.iter().cloned()) };
+        build.receive(directory, &FileFilter { paths, exclude }, tree, vertex).await
+    }
+}
+
+/// A client that packs the context sends these two even when they are ignored.
+fn remove_if_ignored(tree: &Tree, names: [&str; 2]) -> Result<()> {
+    let ignored = Patterns::new(&parse_ignore_file(&tree.read(IGNORE_FILE)?.unwrap_or_default()))?;
+    for name in names.iter().filter(|name| ignored.excludes(&base::path::clean(name))) {
+        Some(tree.locate(name)?)
+            .filter(|path| path.is_file())
+            .map_or(Ok(()), std::fs::remove_file)?;
+    }
+    Ok(())
+}
+
+impl<'a> Build<'a> {
+    fn attr_or(self, key: &str, default: &'a str) -> &'a str {
+        Some(self.job.attr(key)).filter(|value| !value.is_empty()).unwrap_or(default)
+    }
+
+    async fn receive(
+        self,
+        directory: &str,
+        filter: &FileFilter,
+        into: Tree,
+        vertex: &Vertex,
+    ) -> Result<Tree> {
+        let room_bytes = self.runtime().free_bytes();
+        self.job
+            .back_channel()?
+            .receive((directory, filter), into.clone(), room_bytes, vertex)
+            .await?;
+        Ok(into)
+    }
+
+    async fn receive_few(
+        self,
+        directory: &str,
+        paths: Vec<String>,
+        vertex: &Vertex,
+    ) -> Result<Tree> {
+        self.receive(
+            directory,
+            &FileFilter { paths, exclude: Vec::new() },
+            Tree::scratch(self.runtime())?,
+            vertex,
+        )
+        .await
+    }
+
+    async fn ignore_file(self, directory: &str, vertex: &Vertex) -> Result<Vec<String>> {
+        let tree = self.receive_few(directory, vec![IGNORE_FILE.into()], vertex).await?;
+        Ok(parse_ignore_file(&tree.read(IGNORE_FILE)?.unwrap_or_default()))
+    }
+
+    /// With the patterns of its own ignore file, if it has one.
+    async fn dockerfile(
+        self,
+        name: &str,
+        folder: Option<&Tree>,
+        vertex: &Vertex,
+    ) -> Result<(Source, Option<Vec<String>>)> {
+        let lower = name
+            .strip_suffix("Dockerfile")
+            .map_or_else(|| name.to_owned(), |dir| format!("{dir}dockerfile"));
+        let names = [name.to_owned(), lower, format!("{name}{IGNORE_FILE}")];
+        let tree = match folder {
+            Some(tree) => tree.clone(),
+            None => {
+                self.receive_few(
+                    self.attr_or("dockerfilekey", "dockerfile"),
+                    names.to_vec(),
+                    vertex,
+                )
+                .await?
+            }
+        };
+        let missing =
+            || format!("failed to read dockerfile: open {name}: no such file or directory");
+        let bytes = tree.read(name)?.or(tree.read(&names[1])?).ok_or_else(missing)?;
+        // Old files have comments in Latin-1.
+        let text =
+            base::decode_text(&bytes).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into());
+        Ok((
+            Source { name: name.to_owned(), text },
+            tree.read(&names[2])?.as_deref().map(parse_ignore_file),
+        ))
+    }
+
+    async fn remote_context(self, url: &str) -> Result<Tree> {
+        let tree = self.fetch(url, CONTEXT).await?;
+        if GitSource::parse(url)?.is_some() { Ok(tree) } else { self.unpack(tree).await }
+    }
+
+    /// A repository, or a tree with the one file `name`.
+    pub(crate) async fn fetch(self, url: &str, name: &str) -> Result<Tree> {
+        let vertex = self.job.vertex("[internal] load remote build context");
+        match GitSource::parse(url)? {
+            Some(mut git) => {
+                git.keep_git_dir |= is_on(self.job, "build-arg:BUILDKIT_CONTEXT_KEEP_GIT_DIR");
+                vertex.run(self.clone_repository(&git)).await
+            }
+            None if is_url(url) => vertex.run(self.download(url, name, "", &vertex)).await,
+            None => Err(format!(
+                "the context {url:?} is not supported: name a directory, an \
+                image, a URL or a git repository"
+            )
+            .into()),
+        }
+    }
+
+    /// Unpacks the one file of a context. If that is no archive, it is the Dockerfile.
+    pub(crate) async fn unpack(self, packed: Tree) -> Result<Tree> {
+        let (tree, name) =
+            (Tree::scratch(self.runtime())?, self.attr_or("filename", "Dockerfile").to_owned());
+        blocking(move || {
+            let file = packed.locate(CONTEXT)?;
+            let done = if is_archive(&file) {
+                unpack_archive(&file, &tree.root, Some((0, 0)))
+            } else {
+                std::fs::rename(file, tree.locate(name)?)
+            };
+            done.map(|()| tree)
+                .map_err(|error| Failure::new(error).during("cannot unpack the context"))
+        })
+        .await
+    }
+
+    pub(crate) async fn download(
+        self,
+        url: &str,
+        name: &str,
+        checksum: &str,
+        vertex: &Vertex,
+    ) -> Result<Tree> {
+        if let Some(client) = &self.job.client
+            && let Some(content) = client.upload(url).await?
+        {
+            return self.save(content, name, checksum, vertex).await;
+        }
+        self.check_policy(url.to_owned(), BTreeMap::new()).await?;
+        let host = host_of(url).split(':').next().unwrap_or_default();
+        let token = self
+            .secret_text(&format!("HTTP_AUTH_TOKEN_{host}"))
+            .await?
+            .map(|token| format!("Bearer {token}"));
+        let login = self.secret_text(&format!("HTTP_AUTH_HEADER_{host}")).await?.or(token);
+        let (content, modified) =
+            self.runtime().download_with(url, login).await.map_err(Failure::new)?;
+        let tree = self.save(content, name, checksum, vertex).await?;
+        std::fs::File::open(tree.locate(name)?)?.set_modified(modified.unwrap_or(UNIX_EPOCH))?;
+        Ok(tree)
+    }
+
+    pub(crate) async fn secret_text(self, id: &str) -> Result<Option<String>> {
+        Ok(self.secret(id).await?.map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned()))
+    }
+
+    pub(crate) async fn save(
+        self,
+        mut content: BoxStream<'static, io::Result<Bytes>>,
+        name: &str,
+        checksum: &str,
+        vertex: &Vertex,
+    ) -> Result<Tree> {
+        let (tree, room_bytes) = (Tree::scratch(self.runtime())?, self.runtime().free_bytes());
+        let (path, mut hash, mut bytes) =
+            (tree.locate(name)?, ring::digest::Context::new(&ring::digest::SHA256), 0);
+        let mut file = tokio::io::BufWriter::with_capacity(
+            BUFFER_BYTES,
+            tokio::fs::File::create(&path).await?,
+        );
+        let stalled = |_| Failure::new("the transfer has stalled");
+        while let Some(piece) =
+            tokio::time::timeout(SILENCE_LIMIT, content.try_next()).await.map_err(stalled)??
+        {
+            bytes += piece.len() as u64;
+            if bytes > room_bytes {
+                return Err(format!("no space left for {name}").into());
+            }
+            hash.update(&piece);
+            file.write_all(&piece).await?;
+            vertex.count(name, bytes, 0);
+        }
+        file.flush().await?;
+        vertex.done(name, bytes);
+        let actual = format!("sha256:{}", buildkit::hex(hash.finish().as_ref()));
+        if !checksum.is_empty() && !actual.eq_ignore_ascii_case(checksum) {
+            return Err(format!("digest mismatch {actual}: {checksum}").into());
+        }
+        Ok(set_mode(&path, 0o600).map(|()| tree)?)
+    }
+}
+
+/// With its port.
+pub(crate) fn host_of(url: &str) -> &str {
+    url.split(['/', '?', '#', '\\'])
+        .nth(2)
+        .unwrap_or_default()
+        .rsplit('@')
+        .next()
+        .unwrap_or_default()
+}
+
+const IGNORE_FILE: &str = ".dockerignore";
+const BUFFER_BYTES: usize = 1 << 20;
+const SILENCE_LIMIT: Duration = Duration::from_secs(300);

@@ -1,0 +1,199 @@
+//! COPY, ADD and WORKDIR on real files.
+//!
+//! Owns: BuildKit's rules for destinations, owners and modes. Does not know: layers.
+//! Invariant: links are followed in the destination's own path only, and inside its tree.
+
+use std::collections::BTreeMap;
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, lchown, symlink};
+use std::path::{Path, PathBuf};
+
+use dockerfile::Mode;
+use dockerfile::plan::{Copy, Ownership, Selection};
+use nix::sys::stat::{SFlag, UtimensatFlags, mknod, utimensat};
+use nix::sys::time::TimeSpec;
+use runtime::build::{is_archive, unpack_archive};
+use shim::rootfs::resolve_user;
+
+use crate::Result;
+use crate::selection::{Match, select};
+use crate::tree::{Tree, attributes, set_mode, set_ownership};
+
+/// `trees` are those of the copy's sources. Blocks.
+pub(crate) fn copy(into: &Tree, copy: &Copy, trees: &[Tree], mut room_bytes: u64) -> Result<()> {
+    let is_known = |name: &str| matches!(name, "" | "root") || name.parse::<u32>().is_ok();
+    if copy.link && !copy.chown.split(':').all(is_known) {
+        return Err(format!(
+            "--chown={}: --link cannot read the image's users, write numbers",
+            copy.chown
+        )
+        .into());
+    }
+    let writer = Writer { into, owner: owner(into, &copy.chown)?, mode: copy.chmod.as_ref() };
+    for (selection, tree) in copy.sources.iter().zip(trees) {
+        for found in select(tree, selection)? {
+            let all = found.entries.iter().map(|entry| &entry.meta).chain([&found.meta]);
+            let rest =
+                room_bytes.checked_sub(all.map(|meta| meta.len() / meta.nlink().max(1)).sum());
+            room_bytes = rest.ok_or_else(|| "no space left for the copied files".to_owned())?;
+            writer.place(&found, &copy.destination, selection.unpack)?;
+        }
+    }
+    Ok(())
+}
+
+/// Makes `name` in `into` a copy of a selected file or directory, owner and mode included. Blocks.
+pub(crate) fn duplicate(into: &Tree, name: &str, tree: &Tree, selection: &Selection) -> Result<()> {
+    let writer = Writer { into, owner: None, mode: None };
+    for found in select(tree, selection)? {
+        writer.place(&found, name, false)?;
+        writer.describe(&found.path, &found.meta, &into.locate(name)?)?;
+    }
+    Ok(())
+}
+
+/// Blocks.
+pub(crate) fn make_dir(into: &Tree, path: &str, user: &str) -> Result<()> {
+    Writer { into, owner: owner(into, user)?, mode: None }.make_dirs(&into.locate(path)?)
+}
+
+/// Unknown names are root, and a number without a group is the group too, as with BuildKit.
+fn owner(image: &Tree, text: &str) -> Result<Option<(u32, u32)>> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let read = |name| {
+        image
+            .read(name)
+            .map(|bytes| String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned())
+    };
+    let (passwd, groups) = (read("/etc/passwd")?, read("/etc/group")?);
+    let find = |text: &str| {
+        resolve_user(text, &[], &passwd, &groups).map_or((0, 0), |user| (user.uid, user.gid))
+    };
+    let (user, group) = text.split_once(':').unwrap_or((text, ""));
+    let (uid, primary) = user.parse().map_or_else(|_| find(user), |number| (number, number));
+    Ok(Some((
+        uid,
+        if group.is_empty() {
+            primary
+        } else {
+            group.parse().unwrap_or_else(|_| find(&format!("0:{group}")).1)
+        },
+    )))
+}
+
+struct Writer<'a> {
+    into: &'a Tree,
+    owner: Option<(u32, u32)>,
+    mode: Option<&'a Mode>,
+}
+
+impl Writer<'_> {
+    fn place(&self, found: &Match, destination: &str, unpack: bool) -> Result<()> {
+        let mut target = self.into.locate(destination)?;
+        if unpack && found.meta.is_file() && is_archive(&found.path) {
+            Writer { mode: None, ..*self }.make_dirs(&target)?;
+            let name = found.name.display();
+            return Ok(unpack_archive(&found.path, &target, self.owner)
+                .map_err(|error| format!("cannot unpack {name}: {error}"))?);
+        }
+        if found.meta.is_dir() {
+            self.make_dirs(&target)?;
+            return self.fill(&target, found);
+        }
+        if destination.ends_with('/') || target.is_dir() {
+            target.push(&found.name);
+        }
+        target.parent().map_or(Ok(()), |parent| self.make_dirs(parent))?;
+        self.clear(&target)?;
+        Ok(self.write(&found.path, &found.meta, &target)?)
+    }
+
+    /// `dir` has no links inside the tree.
+    fn make_dirs(&self, dir: &Path) -> Result<()> {
+        let (uid, gid) = self.owner.unwrap_or_default();
+        let mode = if let Some(Mode::Octal(bits)) = self.mode { bits & 0o777 } else { 0o755 };
+        for missing in
+            Vec::from_iter(dir.ancestors().take_while(|path| !path.is_dir())).into_iter().rev()
+        {
+            self.make_one(missing)?;
+            set_ownership(missing, Ownership { uid, gid, mode })?;
+        }
+        Ok(())
+    }
+
+    /// Returns `false` if the directory was there.
+    fn make_one(&self, dir: &Path) -> Result<bool> {
+        match dir.symlink_metadata() {
+            Ok(meta) if meta.is_dir() => Ok(false),
+            Ok(_) => Err(format!("cannot copy to non-directory: {}", self.shown(dir)).into()),
+            Err(_) => Ok(fs::create_dir(dir).map(|()| true)?),
+        }
+    }
+
+    fn fill(&self, dir: &Path, found: &Match) -> Result<()> {
+        let (mut dirs, mut first_names) = (Vec::new(), BTreeMap::<_, PathBuf>::new());
+        for entry in found.entries.iter().filter(|entry| !entry.meta.file_type().is_socket()) {
+            let (from, meta, to) =
+                (found.path.join(&entry.relative), &entry.meta, dir.join(&entry.relative));
+            if meta.is_dir() {
+                if self.make_one(&to)? || entry.is_selected {
+                    dirs.push((from, meta, to));
+                }
+                continue;
+            }
+            self.clear(&to)?;
+            match first_names.get(&(meta.dev(), meta.ino())) {
+                Some(first) => fs::hard_link(first, &to)?,
+                None => self.write(&from, meta, &to)?,
+            }
+            first_names.extend((meta.nlink() > 1).then(|| ((meta.dev(), meta.ino()), to)));
+        }
+        // Last, because writing inside them changes their times.
+        Ok(dirs.iter().try_for_each(|(from, meta, to)| self.describe(from, meta, to))?)
+    }
+
+    fn clear(&self, file: &Path) -> Result<()> {
+        match file.symlink_metadata() {
+            Ok(meta) if meta.is_dir() => {
+                Err(format!("cannot replace directory {} with a file", self.shown(file)).into())
+            }
+            Ok(_) => Ok(fs::remove_file(file)?),
+            Err(_) => Ok(()),
+        }
+    }
+
+    fn write(&self, from: &Path, meta: &Metadata, to: &Path) -> io::Result<()> {
+        if meta.is_file() {
+            fs::copy(from, to)?;
+        } else if meta.is_symlink() {
+            symlink(from.read_link()?, to)?;
+        } else {
+            mknod(
+                to,
+                SFlag::from_bits_truncate(meta.mode()),
+                nix::sys::stat::Mode::empty(),
+                meta.rdev(),
+            )?;
+        }
+        self.describe(from, meta, to)
+    }
+
+    /// The owner first: its change takes set-user-id and capabilities away.
+    fn describe(&self, from: &Path, meta: &Metadata, to: &Path) -> io::Result<()> {
+        let (uid, gid) = self.owner.unwrap_or((meta.uid(), meta.gid()));
+        lchown(to, Some(uid), Some(gid))?;
+        if !meta.is_symlink() {
+            attributes(from).iter().try_for_each(|(name, value)| xattr::set(to, name, value))?;
+            set_mode(to, self.mode.map_or(meta.mode(), |mode| mode.apply(meta.mode())))?;
+        }
+        let time = TimeSpec::new(meta.mtime(), meta.mtime_nsec());
+        Ok(utimensat(nix::fcntl::AT_FDCWD, to, &time, &time, UtimensatFlags::NoFollowSymlink)?)
+    }
+
+    fn shown(&self, path: &Path) -> String {
+        format!("/{}", path.strip_prefix(&self.into.root).unwrap_or(path).display())
+    }
+}

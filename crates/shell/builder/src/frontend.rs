@@ -1,0 +1,131 @@
+//! One build from its options to its result.
+//!
+//! Owns: the order: Dockerfile, base images, plan, checks, entitlements, steps.
+//! Does not know: how a step is performed.
+//! Invariant: warnings reach the client also when the build fails.
+
+use std::sync::Arc;
+
+use buildkit::Failure;
+use dockerfile::plan::Plan;
+use dockerfile::report::{self, Source};
+use dockerfile::{Checks, Decision, Dockerfile, Error, Facts, Patterns};
+use futures::TryFutureExt;
+use futures::future::try_join_all;
+
+use crate::artifact::{Outcome, configuration};
+use crate::context::{Contexts, Upload};
+use crate::options::Options;
+use crate::solver::Solver;
+use crate::{Build, Result, blocking};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pace {
+    SideBySide,
+    /// As the old builder: one instruction after the other, each announced in the log.
+    InOrder,
+}
+
+impl Build<'_> {
+    pub(crate) async fn solve(self, upload: Option<Upload>, pace: Pace) -> Result<Outcome> {
+        let options = Options::parse(self.job, &self.builder.platform)?;
+        let _running = self.cache().begin_build();
+        let (contexts, source, vertex) =
+            Contexts::open(self, &options.plan.contexts, upload).await?;
+        let (source, mut checks) = (Arc::new(source), Checks::default());
+        let placed = |error: Error| Failure::new(error.message).at(&source, error.lines);
+        let file = Dockerfile::parse(&source.text, &options.plan.args, &mut checks).map(Arc::new);
+        let call = self.job.attr("requestid");
+        match call {
+            "" | "frontend.lint" | "frontend.outline" => {}
+            "frontend.targets" => {
+                return Ok(Outcome::Report(report::targets(&source, &*file.map_err(placed)?)));
+            }
+            other => {
+                return Err(format!(
+                    "--call {other} is not supported: use check, outline or targets"
+                )
+                .into());
+            }
+        }
+        let planned = match &file {
+            Ok(file) => self.plan(file, &options, &contexts, &mut checks).await,
+            Err(error) => Err(error.clone()),
+        };
+        if call == "frontend.lint" {
+            return Ok(Outcome::Report(report::lint(&source, &checks, planned.as_ref().err())));
+        }
+        checks.warnings().for_each(|warning| vertex.warn(warning, &source));
+        let plan = planned.map_err(placed)?;
+        if call == "frontend.outline" {
+            return Ok(Outcome::Report(report::outline(&source, &*file.map_err(placed)?, &plan)));
+        }
+        checks.verdict().map_err(placed)?;
+        self.check_entitlements(&plan, &source)?;
+        let stack =
+            Solver::new(self, &plan, &source, &options.sandbox, &contexts).solve(pace).await?;
+        let mut image = configuration(&plan, &stack, options.epoch_ns);
+        self.embed_cache(&mut image, &stack, options.epoch_ns);
+        Ok(Outcome::Image { config_json: image.to_string(), snapshot: stack.snapshot })
+    }
+
+    async fn plan(
+        self,
+        file: &Arc<Dockerfile>,
+        options: &Options,
+        contexts: &Contexts<'_>,
+        checks: &mut Checks,
+    ) -> std::result::Result<Box<Plan>, Error> {
+        let mut facts = Facts { ignored: Patterns::new(&contexts.ignored)?, ..Facts::default() };
+        while facts.images.len() <= IMAGES_MAX {
+            let mut own = (Arc::clone(file), options.plan.clone(), facts.clone(), checks.clone());
+            let decided = blocking(move || {
+                Ok((dockerfile::decide(&own.0, &own.1, &own.2, &mut own.3), own.3))
+            });
+            let (decision, warned) = decided.await.map_err(|failure| failure.message)?;
+            *checks = warned;
+            let needed = match decision? {
+                Decision::Plan(plan) => return Ok(plan),
+                Decision::Need(needed) => Vec::from_iter(needed.into_iter().take(IMAGES_MAX)),
+            };
+            let mut lookups = Vec::new();
+            for (request, lines) in &needed {
+                let placed =
+                    |failure: Failure| Error { message: failure.message, lines: Some(*lines) };
+                lookups.push(
+                    self.resolve_image(request)
+                        .map_ok(|image| (request.clone(), image))
+                        .map_err(placed),
+                );
+            }
+            facts.images.extend(try_join_all(lookups).await?);
+        }
+        Err(format!("the Dockerfile names more than {IMAGES_MAX} images").into())
+    }
+
+    fn check_entitlements(self, plan: &Plan, source: &Arc<Source>) -> Result<()> {
+        let has = |name: &str| self.job.entitlements.iter().any(|granted| granted == name);
+        for (step, run) in plan.runs() {
+            let mut needed =
+                Vec::from_iter((run.network == "host").then(|| "network.host".to_owned()));
+            needed.extend(run.insecure.then(|| "security.insecure".to_owned()));
+            needed.extend(
+                run.devices
+                    .iter()
+                    .filter(|_| !has("device"))
+                    .map(|(name, _)| format!("device={name}")),
+            );
+            let problem = match needed.iter().find(|name| !has(name)) {
+                Some(name) => format!("{name} is not allowed: build with --allow {name}"),
+                None if run.insecure && !self.builder.config.allow_insecure => {
+                    "security.insecure is not allowed: set build_insecure on this node".into()
+                }
+                None => continue,
+            };
+            return Err(Failure::new(problem).at(source, step.lines));
+        }
+        Ok(())
+    }
+}
+
+const IMAGES_MAX: usize = 256;

@@ -1,0 +1,96 @@
+//! Cache keys inside an image, so that another node need not build its layers again.
+//!
+//! Owns: that field of the configuration, `--cache-from`, and the cache of the cluster.
+//! Does not know: how images travel.
+//! Invariant: keys are believed only of an image that the user names, or that this cluster built.
+
+use std::collections::BTreeSet;
+
+use buildkit::{Failure, Vertex};
+use dockerfile::ImageRequest;
+use serde_json::{Value, json};
+use types::ImageOrigin;
+
+use crate::cache::{Stack, Stamp};
+use crate::options::{is_on, list};
+use crate::{Build, Result, export};
+
+impl Build<'_> {
+    pub(crate) fn embed_cache(self, image: &mut Value, stack: &Stack, epoch_ns: Option<u64>) {
+        let is_asked = !self.job.cache_exports.is_empty()
+            || is_on(self.job, "build-arg:BUILDKIT_INLINE_CACHE");
+        if is_asked
+            || epoch_ns.is_none()
+                && !matches!(self.node().standing_now(), membership::Standing::None)
+        {
+            let dated = |stamp: &Stamp| Stamp {
+                created_ns: epoch_ns.unwrap_or(stamp.created_ns),
+                ..stamp.clone()
+            };
+            image[FIELD] = json!(Vec::from_iter(stack.stamps.iter().map(dated)));
+        }
+    }
+
+    /// Adds the layers of earlier images to the cache, where they have one of the `wanted` recipes.
+    pub(crate) async fn import_caches(self, wanted: &BTreeSet<&String>) {
+        let mut named = BTreeSet::from_iter(list(self.job, "cache-from"));
+        named.extend(self.job.cache_imports.iter().filter_map(|one| one.attrs.get("ref").cloned()));
+        for reference in named {
+            let vertex = self.job.vertex(&format!("importing cache manifest from {reference}"));
+            // The first build has none; the vertex shows the reason.
+            let _ = vertex.run(self.import(reference, None, wanted, &vertex)).await;
+        }
+        let names = self.job.exporters.iter().flat_map(export::names).flatten();
+        for name in Vec::from_iter(names) {
+            let built =
+                self.node().shared_image(&name).filter(|image| image.origin == ImageOrigin::Built);
+            let Some(built) = built else { continue };
+            if let Err(failure) =
+                self.import(name, Some(&built.id), wanted, &self.job.vertex("")).await
+            {
+                tracing::debug!(%failure, "the cluster's last image is no cache");
+            }
+        }
+    }
+
+    /// `built` is the id that the cluster knows for an image which the user has not named.
+    async fn import(
+        self,
+        reference: String,
+        built: Option<&str>,
+        wanted: &BTreeSet<&String>,
+        vertex: &Vertex,
+    ) -> Result<()> {
+        let request = ImageRequest { reference, platform: self.builder.platform.clone() };
+        let image = self.find_image(&request, false).await?;
+        let stamps: Vec<Stamp> =
+            serde_json::from_value(image.document[FIELD].clone()).unwrap_or_default();
+        // A user who prunes the cache expects the steps to run again.
+        let is_pruned = stamps.iter().any(|stamp| stamp.created_ns < self.cache().pruned_ns());
+        if built.is_some_and(|id| id != image.id || is_pruned)
+            || !stamps.iter().any(|stamp| wanted.contains(&stamp.recipe))
+        {
+            return Ok(());
+        }
+        let whole = self.image_layers(&request.reference, &image.id, vertex).await?;
+        let base = whole.layers().len().checked_sub(stamps.len());
+        let base = base.ok_or_else(|| Failure::new("the image has more cache keys than layers"))?;
+        for (count, stamp) in (1..).zip(&stamps) {
+            let snapshot = self
+                .runtime()
+                .pin(whole.layers()[..base + count].to_vec())
+                .await
+                .map_err(Failure::new)?;
+            let stack = Stack { snapshot, stamps: stamps[..count].to_vec() };
+            for key in [&stamp.recipe, &stamp.content]
+                .into_iter()
+                .filter(|key| self.cache().find(key).is_none())
+            {
+                self.cache().store(key, &stack, &format!("imported from {}", request.reference));
+            }
+        }
+        Ok(())
+    }
+}
+
+const FIELD: &str = "shoal.cache.v1";

@@ -1,0 +1,195 @@
+//! The builder: performs the plans of `core/dockerfile` on this node.
+//!
+//! Owns: the build cache, contexts, COPY, RUN with its mounts, and the exporters.
+//! Does not know: HTTP, and the calls of BuildKit's protocol.
+//! Invariant: secrets, cache mounts and ssh agents reach no layer, cache key or log.
+
+mod artifact;
+mod base_images;
+mod cache;
+mod context;
+mod copy;
+mod export;
+mod frontend;
+mod git;
+mod inline_cache;
+mod options;
+mod run;
+mod selection;
+mod solver;
+mod tree;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use buildkit::proto::{PruneRequest, UsageRecord};
+use buildkit::{Artifact, Backend, Failure, Job};
+use dockerfile::Platform;
+use futures::FutureExt;
+use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use keeper::Keeper;
+use membership::Node;
+use runtime::ContainerRuntime;
+use tokio::sync::Semaphore;
+
+pub use crate::cache::Cache;
+pub use crate::context::Upload;
+pub use crate::frontend::Pace;
+
+/// The node's settings for builds.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Config {
+    /// `None`: a tenth of the disk.
+    pub cache_bytes_max: Option<u64>,
+    /// `RUN --security=insecure` may be granted.
+    pub allow_insecure: bool,
+}
+
+pub struct Builder {
+    keeper: Keeper,
+    cache: Arc<Cache>,
+    config: Config,
+    platform: Platform,
+    /// One for each RUN step that may run at a time, over all builds.
+    slots: Semaphore,
+}
+
+type Result<T> = std::result::Result<T, Failure>;
+
+impl Builder {
+    #[must_use]
+    pub fn new(keeper: Keeper, cache: Arc<Cache>, config: Config) -> Self {
+        let machine = &keeper.node().machine;
+        let platform =
+            Platform::parse(&format!("linux/{}", machine.architecture), &Platform::default());
+        let slots = Semaphore::new((machine.cpus as usize).max(SLOTS_MIN));
+        Self { keeper, cache, config, platform: platform.unwrap_or_default(), slots }
+    }
+
+    /// Takes a context that comes as one archive.
+    pub async fn upload(
+        &self,
+        job: &Job,
+        archive: BoxStream<'static, std::io::Result<bytes::Bytes>>,
+    ) -> Result<Upload> {
+        let build = Build { builder: self, job };
+        let packed = build.save(archive, dockerfile::plan::CONTEXT, "", &job.vertex("")).await?;
+        build.unpack(packed).await.map(Upload)
+    }
+
+    /// Builds and exports, for `POST /build`. Returns the exporters' response.
+    pub async fn build(
+        &self,
+        job: &Job,
+        context: Option<Upload>,
+        pace: Pace,
+    ) -> Result<BTreeMap<String, String>> {
+        let build = Build { builder: self, job };
+        build.export(&build.solve(context, pace).await?).await
+    }
+}
+
+impl Backend for Builder {
+    fn platform(&self) -> Platform {
+        self.platform.clone()
+    }
+
+    fn host_gateway(&self) -> String {
+        self.keeper.node().network().host_gateway().to_string()
+    }
+
+    fn solve<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<Arc<dyn Artifact>>> {
+        let solved = Build { builder: self, job }.solve(None, Pace::SideBySide);
+        solved.map(|outcome| Ok(Arc::new(outcome?) as _)).boxed()
+    }
+
+    fn fetch<'a>(
+        &'a self,
+        job: &'a Job,
+        url: &'a str,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<dyn Artifact>>> {
+        let fetched = Build { builder: self, job }.fetch(url, name);
+        fetched.map(|tree| Ok(Arc::new(artifact::Outcome::Files(tree?)) as _)).boxed()
+    }
+
+    fn export<'a>(
+        &'a self,
+        job: &'a Job,
+        artifact: Arc<dyn Artifact>,
+    ) -> BoxFuture<'a, Result<BTreeMap<String, String>>> {
+        async move { Build { builder: self, job }.export(artifact::Outcome::of(&*artifact)?).await }
+            .boxed()
+    }
+
+    fn usage(&self, choice: PruneRequest) -> BoxFuture<'_, Result<Vec<UsageRecord>>> {
+        let cache = Arc::clone(&self.cache);
+        blocking(move || cache.usage(&choice)).boxed()
+    }
+
+    fn prune(&self, choice: PruneRequest) -> BoxFuture<'_, Result<Vec<UsageRecord>>> {
+        let (cache, events) = (Arc::clone(&self.cache), self.keeper.events().clone());
+        let tell = move |all: &Vec<UsageRecord>| {
+            events.pruned("builder", all.iter().map(|one| one.size as u64).sum())
+        };
+        blocking(move || cache.prune(&choice).inspect(tell)).boxed()
+    }
+}
+
+/// One job on this builder.
+#[derive(Clone, Copy)]
+struct Build<'a> {
+    builder: &'a Builder,
+    job: &'a Job,
+}
+
+impl<'a> Build<'a> {
+    fn node(self) -> &'a Arc<Node> {
+        self.builder.keeper.node()
+    }
+
+    fn runtime(self) -> &'a ContainerRuntime {
+        &self.node().runtime
+    }
+
+    fn cache(self) -> &'a Arc<Cache> {
+        &self.builder.cache
+    }
+
+    async fn secret(self, id: &str) -> Result<Option<bytes::Bytes>> {
+        match &self.job.client {
+            Some(client) => client.secret(id).await,
+            None => Ok(None),
+        }
+    }
+
+    async fn check_policy(self, identifier: String, attrs: BTreeMap<String, String>) -> Result<()> {
+        let Some(policy) = &self.job.policy else { return Ok(()) };
+        policy
+            .check_policy(buildkit::proto::SourceOp { identifier, attrs }, self.builder.platform())
+            .await
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T> + Send + 'static,
+) -> Result<T> {
+    tokio::task::spawn_blocking(work).await.map_err(Failure::new)?
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The digest of anything that a cache key is made of.
+fn key_of(parts: &impl serde::Serialize) -> String {
+    buildkit::digest(
+        &serde_json::to_vec(&(KEY_VERSION, parts)).expect("keys have no maps with odd keys"),
+    )
+}
+
+/// To be raised when a step gives other files than it did.
+const KEY_VERSION: u32 = 1;
+/// Steps mostly wait for downloads, and one of them must not hold up all builds of a small node.
+const SLOTS_MIN: usize = 4;

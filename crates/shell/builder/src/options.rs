@@ -1,0 +1,148 @@
+//! The options of a job.
+//!
+//! Owns: reading BuildKit's attributes, and refusing what Shoal does not do.
+//! Does not know: the Dockerfile.
+//! Invariant: a job is refused before any of its files travel.
+
+use std::collections::BTreeMap;
+
+use buildkit::{Failure, Input, Job};
+use dockerfile::{Platform, Stages};
+use runtime::Limits;
+use types::Ulimit;
+
+use crate::Result;
+
+pub(crate) struct Options {
+    pub(crate) plan: dockerfile::Options,
+    pub(crate) sandbox: Sandbox,
+    /// `SOURCE_DATE_EPOCH`.
+    pub(crate) epoch_ns: Option<u64>,
+}
+
+/// Settings of all RUN steps, which are in no cache key.
+pub(crate) struct Sandbox {
+    pub(crate) hosts: Vec<String>,
+    pub(crate) shm_bytes: i64,
+    pub(crate) ulimits: Vec<Ulimit>,
+    pub(crate) limits: Limits,
+    pub(crate) cgroup_parent: String,
+}
+
+impl Options {
+    pub(crate) fn parse(job: &Job, own: &Platform) -> Result<Self> {
+        check_supported(job)?;
+        crate::export::check(&job.exporters)?;
+        let target_platform = match job.attr("platform") {
+            "" => own.clone(),
+            several if several.contains(',') => {
+                return Err(Failure::new(
+                    "--platform: several platforms in one build are not supported",
+                ));
+            }
+            one => Platform::parse(one, own).map_err(|problem| format!("--platform: {problem}"))?,
+        };
+        let context = |(name, value): (String, String)| {
+            let input = value.strip_prefix("input:").and_then(|key| job.inputs.get(key));
+            let value = if let Some(Input::Remote(url)) = input { url.clone() } else { value };
+            (name.split("::").next().unwrap_or_default().to_owned(), value)
+        };
+        let plan = dockerfile::Options {
+            target: job.attr("target").to_owned(),
+            args: with_prefix(job, "build-arg:"),
+            labels: with_prefix(job, "label:"),
+            contexts: with_prefix(job, "context:").into_iter().map(context).collect(),
+            build_platform: own.clone(),
+            target_platform,
+            no_cache: match job.attrs.get("no-cache").map(String::as_str) {
+                None => Stages::None,
+                Some("") => Stages::All,
+                Some(_) => Stages::Named(list(job, "no-cache")),
+            },
+            network: match job.attr("force-network-mode") {
+                "default" | "sandbox" | "bridge" => String::new(),
+                other => other.to_owned(),
+            },
+            all_stages: job.attr("requestid") == "frontend.lint" && job.attr("target").is_empty(),
+        };
+        let epoch: Option<u32> = number(job, "build-arg:SOURCE_DATE_EPOCH")?;
+        Ok(Self {
+            plan,
+            sandbox: Sandbox::parse(job)?,
+            epoch_ns: epoch.map(|seconds| u64::from(seconds) * 1_000_000_000),
+        })
+    }
+}
+
+impl Sandbox {
+    fn parse(job: &Job) -> Result<Self> {
+        let count = |key| number(job, key).map(Option::unwrap_or_default);
+        let ulimit = |text: &String| {
+            let (name, values) = text.split_once('=')?;
+            let (soft, hard) = values.split_once(':').unwrap_or((values, values));
+            Some(Ulimit {
+                name: name.to_owned(),
+                soft: soft.parse().ok()?,
+                hard: hard.parse().ok()?,
+            })
+        };
+        let ulimits: Option<_> = list(job, "ulimit").iter().map(ulimit).collect();
+        Ok(Self {
+            hosts: list(job, "add-hosts"),
+            shm_bytes: count("shm-size")?,
+            ulimits: ulimits.ok_or_else(|| Failure::new("--ulimit: write NAME=SOFT[:HARD]"))?,
+            limits: Limits {
+                memory: count("memory")?,
+                memory_swap: count("memswap")?,
+                cpu_shares: count("cpushares")?,
+                cpu_period: count("cpuperiod")?,
+                cpu_quota: count("cpuquota")?,
+                cpuset_cpus: job.attr("cpusetcpus").to_owned(),
+                cpuset_mems: job.attr("cpusetmems").to_owned(),
+                ..Limits::default()
+            },
+            cgroup_parent: job.attr("cgroup-parent").to_owned(),
+        })
+    }
+}
+
+fn check_supported(job: &Job) -> Result<()> {
+    let is_wanted =
+        |value: &str| !value.contains("disabled=true") && !value.contains("inline-only=true");
+    if let Some((kind, _)) = with_prefix(job, "attest:").iter().find(|(_, value)| is_wanted(value))
+    {
+        return Err(format!("--attest type={kind} is not supported").into());
+    }
+    if let Some(other) = job.cache_exports.iter().find(|one| one.kind != "inline") {
+        return Err(
+            format!("--cache-to type={} is not supported: use type=inline", other.kind).into()
+        );
+    }
+    if let Some(other) = job.cache_imports.iter().find(|one| one.kind != "registry") {
+        return Err(
+            format!("--cache-from type={} is not supported: name an image", other.kind).into()
+        );
+    }
+    Ok(())
+}
+
+fn with_prefix(job: &Job, prefix: &str) -> BTreeMap<String, String> {
+    let entry = |(key, value): (&String, &String)| {
+        Some((key.strip_prefix(prefix)?.to_owned(), value.clone()))
+    };
+    job.attrs.iter().filter_map(entry).collect()
+}
+
+pub(crate) fn list(job: &Job, key: &str) -> Vec<String> {
+    job.attr(key).split(',').filter(|item| !item.is_empty()).map(str::to_owned).collect()
+}
+
+pub(crate) fn is_on(job: &Job, key: &str) -> bool {
+    matches!(job.attr(key), "1" | "true")
+}
+
+fn number<T: std::str::FromStr>(job: &Job, key: &str) -> Result<Option<T>> {
+    let text = job.attr(key);
+    let wrong = |_| format!("{key}: {text:?} is not a whole number in range").into();
+    (!text.is_empty()).then(|| text.parse().map_err(wrong)).transpose()
+}

@@ -1,0 +1,98 @@
+//! RUN steps.
+//!
+//! Owns: the step's container, its output and its failure. Does not know: the cache of layers.
+//! Invariant: a step takes its cache mounts before a slot, so no slot waits for a lock.
+
+mod agent;
+mod mask;
+mod mounts;
+mod network;
+
+use buildkit::{Failure, Vertex};
+use dockerfile::plan::Run;
+use ports::runtime::RuntimeError;
+use runtime::build::{Snapshot, StepConfig, StepEnd};
+use types::{ContainerSpec, DeviceRequest};
+
+pub(crate) use self::agent::AgentSocket;
+use self::mask::Mask;
+use self::mounts::Mounts;
+pub(crate) use self::network::Networks;
+use crate::Result;
+use crate::solver::Solver;
+
+impl Solver<'_> {
+    pub(crate) async fn run(&self, run: &Run, base: Snapshot, vertex: &Vertex) -> Result<Snapshot> {
+        let (limits, cgroup_parent) =
+            (self.sandbox.limits.clone(), self.sandbox.cgroup_parent.clone());
+        let mut config = StepConfig { base, limits, cgroup_parent, ..StepConfig::default() };
+        config.container.id = format!("build-{}", buildkit::random_id());
+        config.container.spec = self.spec(run).await;
+        let Mounts { mut config, held, secrets, .. } =
+            Mounts::prepare(self, config, &run.mounts).await?;
+        let _slot = self.build.builder.slots.acquire().await;
+        let network = self.networks.take(run, &self.sandbox.hosts).await?;
+        let (container, setup) = (&mut config.container, network.setup.clone());
+        (container.netns, container.hosts, container.resolv_conf) =
+            (setup.netns, setup.hosts, setup.resolv_conf);
+        let (sender, mut output) = tokio::sync::mpsc::channel::<(bool, bytes::Bytes)>(PIECES_MAX);
+        let shown = async move {
+            let mut masks = [Mask::new(&secrets), Mask::new(&secrets)];
+            while let Some((is_stderr, bytes)) = output.recv().await {
+                vertex.log(1 + i64::from(is_stderr), masks[usize::from(is_stderr)].push(&bytes));
+            }
+            (1..).zip(masks).for_each(|(stream, mask)| vertex.log(stream, mask.finish()));
+        };
+        let (end, ()) =
+            futures::join!(self.build.runtime().run_step(config, sender, Box::new(held)), shown);
+        // A privileged step may have changed it.
+        if !run.insecure {
+            self.networks.give_back(network);
+        }
+        let reason = match end {
+            Ok(StepEnd::Done(snapshot)) => return Ok(snapshot),
+            Ok(StepEnd::Failed { code, is_out_of_memory: true }) => {
+                format!("exit code: {code}: out of memory")
+            }
+            Ok(StepEnd::Failed { code, .. }) => format!("exit code: {code}"),
+            Err(RuntimeError::NotExecutable { message, .. }) => {
+                vertex.log(2, message + "\n");
+                "exit code: 1".to_owned()
+            }
+            Err(RuntimeError::Invalid { field: "user", problem }) => problem,
+            Err(other) => other.to_string(),
+        };
+        Err(Failure::new(reason)
+            .during(&format!("process {:?} did not complete successfully", run.args.join(" "))))
+    }
+
+    async fn spec(&self, run: &Run) -> ContainerSpec {
+        let mut spec = ContainerSpec {
+            command: run.args.clone(),
+            // A name alone removes the variable, which a step does not have.
+            env: [&["HOSTNAME".to_owned()], &run.proxy_env[..], &run.env].concat(),
+            workdir: run.workdir.clone(),
+            user: run.user.clone(),
+            hostname: run.hostname.clone(),
+            ulimits: self.sandbox.ulimits.clone(),
+            ..ContainerSpec::default()
+        };
+        (spec.host.privileged, spec.host.shm_size) =
+            (run.insecure, self.sandbox.shm_bytes.max(0) as _);
+        for (name, required) in &run.devices {
+            let mut device_ids = self.build.runtime().devices().await;
+            let kind = format!("{}=", name.trim_end_matches("=*"));
+            device_ids.retain(|known| known == name || known.starts_with(&kind));
+            // The runtime refuses it, and says which devices there are.
+            device_ids.extend((device_ids.is_empty() && *required).then(|| name.clone()));
+            spec.host.device_requests.push(DeviceRequest {
+                driver: "cdi".into(),
+                device_ids,
+                ..<_>::default()
+            });
+        }
+        spec
+    }
+}
+
+const PIECES_MAX: usize = 4;

@@ -1,0 +1,200 @@
+//! The mounts of a RUN step.
+//!
+//! Owns: finding or making the source of each. Does not know: how anything is mounted.
+//! Invariant: cache mounts are locked in the order of their keys, so two steps never wait for each
+//! other. A step never writes to a context or a layer: it gets a copy.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use dockerfile::plan::{Mount, MountKind, Ownership, Selection};
+use ports::runtime::MountedDataFile;
+use runtime::build::{StepConfig, StepSource};
+use types::{DataContent, FileReference, ImageOptions, TmpfsOptions};
+
+use super::AgentSocket;
+use crate::copy::duplicate;
+use crate::solver::Solver;
+use crate::tree::{Tree, set_ownership};
+use crate::{Result, blocking, key_of};
+
+pub(super) struct Mounts<'a> {
+    solver: &'a Solver<'a>,
+    pub(super) config: StepConfig,
+    /// Sources that must outlive the step's processes.
+    pub(super) held: Vec<Box<dyn Send + Sync>>,
+    pub(super) secrets: Vec<Bytes>,
+}
+
+impl<'a> Mounts<'a> {
+    pub(super) async fn prepare(
+        solver: &'a Solver<'a>,
+        config: StepConfig,
+        all: &[Mount],
+    ) -> Result<Self> {
+        let (mut mounts, mut caches) =
+            (Self { solver, config, held: Vec::new(), secrets: Vec::new() }, BTreeMap::new());
+        for mount in all {
+            match &mount.kind {
+                MountKind::Bind(source) => mounts.bind(mount, source).await?,
+                MountKind::Cache { id, sharing, ownership, seed } => {
+                    let key = key_of(&(
+                        id,
+                        ownership,
+                        seed,
+                        seed.as_ref().map(|seed| solver.recipe(seed.step)),
+                    ));
+                    caches
+                        .entry(key)
+                        .or_insert((Vec::new(), id, *sharing, *ownership, seed))
+                        .0
+                        .push(mount);
+                }
+                MountKind::Tmpfs { size_bytes } => {
+                    let options = TmpfsOptions {
+                        size_bytes: *size_bytes,
+                        mode: 0,
+                        options: vec![vec!["exec".into()]],
+                    };
+                    mounts.push(mount, types::MountKind::Tmpfs, String::new()).tmpfs =
+                        Some(options);
+                }
+                MountKind::Secret { id, env, required, file } => {
+                    match solver.build.secret(id).await? {
+                        Some(value) if value.len() <= SECRET_BYTES_MAX => {
+                            mounts.secret(mount, value, env.as_deref(), *file)
+                        }
+                        Some(_) => {
+                            return Err(format!(
+                                "secret {id} is larger than {SECRET_BYTES_MAX} bytes"
+                            )
+                            .into());
+                        }
+                        None if *required => return Err(format!("secret {id}: not found").into()),
+                        None => {}
+                    }
+                }
+                MountKind::Ssh { id, required, ownership } => {
+                    if !mounts.agent(mount, id, *ownership).await? && *required {
+                        return Err(format!("unset ssh forward key {id}").into());
+                    }
+                }
+            }
+        }
+        for (key, (users, id, sharing, ownership, seed)) in caches {
+            let folder = solver.build.cache().mount(&key, id, sharing).await?;
+            mounts.fill_cache(&folder, ownership, seed.as_ref()).await?;
+            users.iter().for_each(|mount| {
+                mounts.push_path(mount, &folder.root.join(CONTENT), folder.clone())
+            });
+        }
+        Ok(mounts)
+    }
+
+    fn push(&mut self, mount: &Mount, kind: types::MountKind, source: String) -> &mut types::Mount {
+        let Mount { target, read_only, .. } = mount.clone();
+        self.config.container.spec.mounts.push_mut(types::Mount {
+            kind,
+            source,
+            target,
+            read_only,
+            ..<_>::default()
+        })
+    }
+
+    fn push_path(&mut self, mount: &Mount, path: &Path, owner: impl Send + Sync + 'static) {
+        self.push(mount, types::MountKind::Bind, path.display().to_string());
+        self.held.push(Box::new(owner));
+    }
+
+    async fn bind(&mut self, mount: &Mount, source: &Selection) -> Result<()> {
+        let (tree, snapshot) = (
+            self.solver.tree(source.step).await?,
+            self.solver.stack(source.step).await.snapshot.clone(),
+        );
+        let path = tree.locate(&source.path)?;
+        if !mount.read_only {
+            let copy = self.copy_of(source).await?;
+            self.push_path(mount, &copy.root.join(CONTENT), copy);
+        } else if snapshot.layers().is_empty() {
+            self.push_path(mount, &path, tree);
+        } else {
+            let key = self.config.sources.len().to_string();
+            self.config
+                .sources
+                .insert(key.clone(), StepSource { snapshot, is_directory: path.is_dir() });
+            self.push(mount, types::MountKind::Image, key).image =
+                Some(ImageOptions { subpath: source.path.clone() });
+        }
+        Ok(())
+    }
+
+    async fn copy_of(&self, source: &Selection) -> Result<Tree> {
+        let (tree, source) = (self.solver.tree(source.step).await?, source.clone());
+        let copy = Tree::scratch(self.solver.build.runtime())?;
+        blocking(move || duplicate(&copy, CONTENT, &tree, &source).map(|()| copy)).await
+    }
+
+    /// Gives a new cache mount its first content, whole or not at all.
+    async fn fill_cache(
+        &self,
+        folder: &Tree,
+        ownership: Ownership,
+        seed: Option<&Selection>,
+    ) -> Result<()> {
+        use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
+        let path = folder.root.join(CONTENT);
+        if path.exists() {
+            return Ok(());
+        }
+        let draft = if let Some(seed) = seed {
+            self.copy_of(seed).await?
+        } else {
+            Tree::scratch(self.solver.build.runtime())?
+        };
+        let made = draft.root.join(CONTENT);
+        if seed.is_none() {
+            std::fs::create_dir(&made).and_then(|()| set_ownership(&made, ownership))?;
+        }
+        match renameat2(AT_FDCWD, &made, AT_FDCWD, &path, RenameFlags::RENAME_NOREPLACE) {
+            Ok(()) | Err(nix::Error::EEXIST) => Ok(()),
+            Err(error) => Err(std::io::Error::from(error).into()),
+        }
+    }
+
+    /// Returns `false` if the client offers no such agent.
+    async fn agent(&mut self, mount: &Mount, id: &str, ownership: Ownership) -> Result<bool> {
+        // The first one counts, unless the image has the variable.
+        self.config.container.spec.env.insert(0, format!("SSH_AUTH_SOCK={}", mount.target));
+        let socket = AgentSocket::open(self.solver.build, id, ownership).await?;
+        Ok(socket.map(|socket| self.push_path(mount, &socket.path(), socket)).is_some())
+    }
+
+    fn secret(&mut self, mount: &Mount, value: Bytes, env: Option<&str>, file: Option<Ownership>) {
+        let spec = &mut self.config.container.spec;
+        spec.env.extend(env.map(|name| format!("{name}={}", String::from_utf8_lossy(&value))));
+        if let Some(Ownership { uid, gid, mode }) = file {
+            let (number, content) =
+                (spec.secrets.len() as u32, Arc::new(DataContent(value.to_vec())));
+            self.config.secrets.push(MountedDataFile { number, uid, gid, mode, content });
+            let (id, (name, uid, gid)) = (types::DataId::MIN, Default::default());
+            spec.secrets.push(FileReference {
+                id,
+                name,
+                target: mount.target.clone(),
+                uid,
+                gid,
+                mode,
+                in_place: false,
+            });
+        }
+        self.secrets.push(value);
+    }
+}
+
+/// Name of the mounted file or directory inside a copy, and inside the folder of a cache mount.
+const CONTENT: &str = "content";
+/// BuildKit's limit.
+const SECRET_BYTES_MAX: usize = 500 * 1024;

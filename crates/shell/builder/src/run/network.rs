@@ -1,0 +1,84 @@
+//! Network namespaces for the RUN steps of one build.
+//!
+//! Owns: making them, and using one again for the next step. Does not know: the data path.
+//! Invariant: each is removed with the build, however that ends; after a crash the keeper does it.
+
+use std::sync::{Arc, Mutex};
+
+use buildkit::Failure;
+use dockerfile::plan::Run;
+use membership::Node;
+use node_network::{Endpoint, StandaloneNetwork};
+use ports::network::ContainerSetup;
+use tokio::task::JoinHandle;
+
+use crate::{Result, locked};
+
+pub(crate) struct Networks {
+    node: Arc<Node>,
+    free: Mutex<Vec<Namespace>>,
+}
+
+pub(super) struct Namespace {
+    pub(super) setup: ContainerSetup,
+    network: String,
+    /// With its id, until it is being removed.
+    owner: Option<(Arc<Node>, String)>,
+}
+
+impl Networks {
+    pub(crate) fn new(node: &Arc<Node>) -> Self {
+        Self { node: Arc::clone(node), free: Mutex::default() }
+    }
+
+    pub(super) async fn take(&self, run: &Run, hosts: &[String]) -> Result<Namespace> {
+        let network = if run.network.is_empty() { "bridge" } else { &run.network }.to_owned();
+        if let Some(free) = locked(&self.free).extract_if(.., |free| free.network == network).next()
+        {
+            return Ok(free);
+        }
+        let (node, id) = (Arc::clone(&self.node), self.node.id_source().mint().to_string());
+        let wanted = StandaloneNetwork {
+            name: format!("build-{id}"),
+            hostname: run.hostname.clone(),
+            endpoints: vec![Endpoint { network: network.clone(), ..Endpoint::default() }],
+            hosts: hosts.to_vec(),
+            id,
+            ..StandaloneNetwork::default()
+        };
+        // A task of its own, so that a build that is cancelled leaves no half of it.
+        let made = tokio::spawn(async move {
+            let setup = node.attach_standalone(&wanted).await.map_err(Failure::new)?;
+            Ok(Namespace { setup, network, owner: Some((node, wanted.id)) })
+        });
+        made.await.map_err(Failure::new)?
+    }
+
+    pub(super) fn give_back(&self, namespace: Namespace) {
+        locked(&self.free).push(namespace);
+    }
+
+    /// Returns when the free ones are gone.
+    pub(crate) async fn release(&self) {
+        let removals =
+            Vec::from_iter(locked(&self.free).drain(..).filter_map(|mut free| free.remove()));
+        futures::future::join_all(removals).await;
+    }
+}
+
+impl Namespace {
+    fn remove(&mut self) -> Option<JoinHandle<()>> {
+        let (node, id) = self.owner.take()?;
+        Some(tokio::runtime::Handle::try_current().ok()?.spawn(async move {
+            if let Err(fault) = node.detach_standalone(&id).await {
+                tracing::warn!(%fault, "the network of a build stays");
+            }
+        }))
+    }
+}
+
+impl Drop for Namespace {
+    fn drop(&mut self) {
+        self.remove();
+    }
+}

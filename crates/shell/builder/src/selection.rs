@@ -1,0 +1,202 @@
+//! The files that a COPY or a mount selects, and their digest.
+//!
+//! Owns: wildcards, `--parents` and `--exclude` on real files. Does not know: the destination.
+//! Invariant: the digest covers name, type, mode, owner, link, attributes and content of exactly
+//! the selected files, and no time.
+
+use std::ffi::OsString;
+use std::fs::{self, File, Metadata};
+use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use buildkit::Failure;
+use dockerfile::plan::Selection;
+use dockerfile::{Glob, Patterns, has_wildcard};
+use ring::digest::{Context, Digest, SHA256};
+
+use crate::tree::{Tree, attributes, is_missing};
+use crate::{Result, locked};
+
+/// One file or directory that a selection's path matches.
+pub(crate) struct Match {
+    /// As it was named, before links were followed.
+    pub(crate) name: OsString,
+    pub(crate) path: PathBuf,
+    pub(crate) meta: Metadata,
+    /// Of a directory, parents first.
+    pub(crate) entries: Vec<Entry>,
+}
+
+pub(crate) struct Entry {
+    pub(crate) relative: PathBuf,
+    pub(crate) meta: Metadata,
+    /// `false` for a directory that only leads to selected files.
+    pub(crate) is_selected: bool,
+}
+
+/// Blocks.
+pub(crate) fn select(tree: &Tree, selection: &Selection) -> Result<Vec<Match>> {
+    let exclude = Patterns::new(&selection.exclude)?;
+    let include = selection.include.as_deref().map(Glob::of_path).transpose()?;
+    let named = if selection.wildcards {
+        expand(tree, &selection.path)?
+    } else {
+        vec![PathBuf::from(&selection.path)]
+    };
+    let mut matches = Vec::new();
+    for named in named {
+        let (name, path) = (named.file_name().unwrap_or_default().to_owned(), tree.locate(&named)?);
+        let meta = match path.symlink_metadata() {
+            Err(error) if is_missing(&error) && selection.wildcards => continue,
+            Err(error) if is_missing(&error) => return Err(not_found(&named)),
+            found => found?,
+        };
+        if let Some(plain) =
+            selection.include.as_ref().filter(|path| !has_wildcard(path) && !selection.wildcards)
+            && !tree.locate(named.join(plain))?.exists()
+        {
+            return Err(not_found(&named.join(plain)));
+        }
+        if meta.is_dir() {
+            matches.push(Match {
+                entries: walk(&path, include.as_ref(), &exclude)?,
+                name,
+                path,
+                meta,
+            });
+        } else if !exclude.excludes(&name.to_string_lossy()) {
+            matches.push(Match { entries: Vec::new(), name, path, meta });
+        }
+    }
+    Ok(matches)
+}
+
+fn not_found(path: &Path) -> Failure {
+    format!("failed to compute cache key: {:?}: not found", path.to_string_lossy()).into()
+}
+
+/// The paths that a pattern may mean, in order.
+fn expand(tree: &Tree, pattern: &str) -> Result<Vec<PathBuf>> {
+    let mut found = vec![PathBuf::from("/")];
+    for part in pattern.split('/').skip(1) {
+        if !has_wildcard(part) {
+            found.iter_mut().for_each(|path| path.push(part));
+            continue;
+        }
+        let glob = Glob::of_path(part)?;
+        for dir in std::mem::take(&mut found) {
+            let real = Some(tree.locate(&dir)?).filter(|real| real.is_dir());
+            let names = real.as_deref().map(children).transpose()?.unwrap_or_default();
+            let names = names.iter().filter(|(name, _)| glob.matches(&name.to_string_lossy()));
+            found.extend(names.map(|(name, _)| dir.join(name)));
+            if found.len() > MATCHES_MAX {
+                return Err(format!("{pattern:?} matches more than {MATCHES_MAX} paths").into());
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn children(dir: &Path) -> io::Result<Vec<(OsString, Metadata)>> {
+    let child = |entry: io::Result<fs::DirEntry>| {
+        entry.and_then(|entry| Ok((entry.file_name(), entry.metadata()?)))
+    };
+    let mut all = fs::read_dir(dir)?.map(child).collect::<io::Result<Vec<_>>>()?;
+    all.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+    Ok(all)
+}
+
+fn walk(dir: &Path, include: Option<&Glob>, exclude: &Patterns) -> io::Result<Vec<Entry>> {
+    let inside = |relative: &Path| -> io::Result<Vec<_>> {
+        Ok(children(&dir.join(relative))?
+            .into_iter()
+            .rev()
+            .map(|(name, meta)| (relative.join(name), meta))
+            .collect())
+    };
+    let (mut entries, mut undecided, mut waiting) =
+        (Vec::new(), Vec::<Entry>::new(), inside(Path::new(""))?);
+    while let Some((relative, meta)) = waiting.pop() {
+        let text = relative.to_string_lossy();
+        let is_included = include.is_none_or(|glob| glob.covers(&text));
+        let is_selected = is_included && !exclude.excludes(&text);
+        if meta.is_dir()
+            && !exclude.excludes_tree(&text)
+            && (is_included || include.is_some_and(|glob| glob.reaches_below(&text)))
+        {
+            waiting.extend(inside(&relative)?);
+        }
+        undecided.retain(|above| relative.starts_with(&above.relative));
+        undecided.push(Entry { relative, meta, is_selected });
+        if is_selected {
+            entries.append(&mut undecided);
+        }
+    }
+    Ok(entries)
+}
+
+/// Blocks.
+pub(crate) fn digest(tree: &Tree, selection: &Selection) -> Result<String> {
+    let (mut all, mut buffer) = (Context::new(&SHA256), vec![0; BUFFER_BYTES]);
+    for Match { name, path, meta, entries } in select(tree, selection)? {
+        let below = entries
+            .into_iter()
+            .map(|entry| (path.join(&entry.relative), entry.relative, entry.meta));
+        for (path, name, meta) in
+            [(path.clone(), Path::new("/").join(name), meta)].into_iter().chain(below)
+        {
+            let stamp = [
+                meta.ino() as i64,
+                meta.len() as i64,
+                meta.mtime(),
+                meta.mtime_nsec(),
+                meta.ctime(),
+                meta.ctime_nsec(),
+            ];
+            let known = locked(&tree.digests)
+                .get(path.as_os_str())
+                .copied()
+                .filter(|(old, _)| *old == stamp);
+            let own = known.map_or_else(
+                || digest_entry(&path, &meta, &mut buffer),
+                |(_, digest)| Ok(digest),
+            )?;
+            let mut digests = locked(&tree.digests);
+            if known.is_none() && digests.len() < DIGESTS_MAX {
+                digests.insert(path.into(), (stamp, own));
+            }
+            [name.as_os_str().as_bytes(), &[0], own.as_ref()]
+                .iter()
+                .for_each(|part| all.update(part));
+        }
+    }
+    Ok(buildkit::hex(all.finish().as_ref()))
+}
+
+fn digest_entry(path: &Path, meta: &Metadata, buffer: &mut [u8]) -> io::Result<Digest> {
+    let mut hash = Context::new(&SHA256);
+    hash.update(&serde_json::to_vec(&(
+        meta.mode(),
+        meta.uid(),
+        meta.gid(),
+        meta.rdev(),
+        attributes(path),
+    ))?);
+    if meta.is_symlink() {
+        hash.update(path.read_link()?.as_os_str().as_bytes());
+    } else if meta.is_file() {
+        let mut file = File::open(path)?;
+        while let count @ 1.. = file.read(buffer)? {
+            hash.update(&buffer[..count]);
+        }
+    }
+    Ok(hash.finish())
+}
+
+const BUFFER_BYTES: usize = 64 * 1024;
+/// Links to directories can multiply the matches of each wildcard.
+const MATCHES_MAX: usize = 1_000_000;
+/// Of one tree, about 300 bytes each. Files beyond these are read at every build.
+const DIGESTS_MAX: usize = 200_000;

@@ -1,0 +1,105 @@
+//! A directory that steps read: a context, a download, or mounted layers.
+//!
+//! Owns: paths inside it. Does not know: where it came from.
+//! Invariant: nobody else changes it, so a path whose links were resolved inside it stays inside.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use buildkit::Failure;
+use runtime::ContainerRuntime;
+
+use crate::Result;
+
+#[derive(Clone)]
+pub(crate) struct Tree {
+    pub(crate) root: PathBuf,
+    pub(crate) digests: Digests,
+    /// Keeps the directory there.
+    _owner: Arc<dyn Any + Send + Sync>,
+}
+
+/// Digests of entries by their paths, each with the inode, size and times that it was made for.
+pub(crate) type Digests =
+    Arc<Mutex<BTreeMap<std::ffi::OsString, ([i64; 6], ring::digest::Digest)>>>;
+
+impl Tree {
+    pub(crate) fn new(root: PathBuf, owner: impl Any + Send + Sync) -> Self {
+        Self { root, digests: Digests::default(), _owner: Arc::new(owner) }
+    }
+
+    /// An empty one that goes with its last clone. Users of a container may read it.
+    pub(crate) fn scratch(runtime: &ContainerRuntime) -> Result<Self> {
+        let dir = runtime.scratch().map_err(Failure::new)?;
+        set_mode(dir.path(), 0o755)?;
+        Ok(Self::new(dir.path().to_owned(), dir))
+    }
+
+    /// A directory of it as a tree of its own.
+    pub(crate) fn below(self, path: &str) -> Result<Self> {
+        match self.locate(path)? {
+            root if root.is_dir() => Ok(Self { root, ..self }),
+            _ => Err(format!("{path:?} is no directory of the context").into()),
+        }
+    }
+
+    /// Follows links as if the tree were the root. The result need not exist.
+    pub(crate) fn locate(&self, path: impl AsRef<Path>) -> io::Result<PathBuf> {
+        let link_at = |path: &Path| match self.root.join(path).read_link() {
+            Ok(target) => Ok(Some(target)),
+            Err(error) if is_missing(&error) || error.kind() == io::ErrorKind::InvalidInput => {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        };
+        Ok(self.root.join(shim::rootfs::resolve(path.as_ref(), link_at)?))
+    }
+
+    /// A small plain file; `None` when there is none.
+    pub(crate) fn read(&self, name: &str) -> Result<Option<Vec<u8>>> {
+        let (path, most, mut bytes) = (self.locate(name)?, dockerfile::FILE_BYTES_MAX, Vec::new());
+        if !path.is_file() {
+            return Ok(None);
+        }
+        if std::fs::File::open(path)?.take(most as u64 + 1).read_to_end(&mut bytes)? > most {
+            return Err(format!("{name} is larger than {most} bytes").into());
+        }
+        Ok(Some(bytes))
+    }
+}
+
+impl AsRef<Path> for Tree {
+    fn as_ref(&self) -> &Path {
+        &self.root
+    }
+}
+
+pub(crate) fn is_missing(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+}
+
+pub(crate) fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
+    std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(mode))
+}
+
+pub(crate) fn set_ownership(path: &Path, ownership: dockerfile::plan::Ownership) -> io::Result<()> {
+    std::os::unix::fs::chown(path, Some(ownership.uid), Some(ownership.gid))?;
+    set_mode(path, ownership.mode)
+}
+
+/// Extended attributes that belong to a file, and not to this host or to overlayfs.
+pub(crate) fn attributes(path: &Path) -> BTreeMap<String, Vec<u8>> {
+    let is_own = |name: &String| {
+        !["trusted.", "user.overlay.", "security.selinux"]
+            .iter()
+            .any(|foreign| name.starts_with(foreign))
+    };
+    let names = xattr::list(path).into_iter().flatten().filter_map(|name| name.into_string().ok());
+    names
+        .filter(is_own)
+        .filter_map(|name| Some((name.clone(), xattr::get(path, name).ok()??)))
+        .collect()
+}

@@ -1,0 +1,194 @@
+//! The back channel, BuildKit's "session": the daemon calls the client.
+//!
+//! Owns: asking for files, logins, secrets, ssh agents and policy decisions, and sending outputs.
+//! Does not know: what they are for.
+//! Invariant: a service that the client lacks counts as one that has nothing.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
+use tokio::net::UnixStream;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status};
+
+use crate::files::{self, Destination};
+use crate::grpc::{self, Channel, Message, metadata};
+use crate::proto::{self, Credentials, Data, Empty, Name, PolicyResponse};
+use crate::{Failure, Vertex, method};
+
+#[derive(Clone, Debug)]
+pub struct BackChannel {
+    pub(crate) channel: Channel,
+    /// The same for each build of one directory by one client; may be empty.
+    pub shared_key: String,
+}
+
+/// Files of a directory that the client is to send.
+#[derive(Clone, Debug, Default)]
+pub struct FileFilter {
+    /// With all that their links lead to. None: everything.
+    pub paths: Vec<String>,
+    pub exclude: Vec<String>,
+}
+
+impl BackChannel {
+    /// Makes `dir` a copy of the client's directory `name`; only changed files travel, at most
+    /// `room_bytes`. `dir` is kept until the last write, also when the future is dropped.
+    pub async fn receive(
+        &self,
+        (name, filter): (&str, &FileFilter),
+        dir: impl AsRef<Path> + Send + 'static,
+        room_bytes: u64,
+        vertex: &Vertex,
+    ) -> Result<(), Failure> {
+        let headers = metadata(&[
+            (method::DIRECTORY, &[name.to_owned()]),
+            (method::FOLLOW, &filter.paths),
+            (method::EXCLUDE, &filter.exclude),
+        ])?;
+        let (requests, outgoing) = files::request_queue();
+        let incoming = self.channel.stream(method::FILES_IN, headers, outgoing).await?;
+        let progress = Some((vertex.clone(), format!("transferring {name}:")));
+        let destination = Destination { dir: Box::new(dir), is_mirror: true, room_bytes, progress };
+        Ok(files::receive(incoming, requests, destination).await?)
+    }
+
+    /// Sends a directory to the client's exporter with this number.
+    pub async fn send_directory(
+        &self,
+        exporter: usize,
+        dir: impl AsRef<Path> + Clone + Send + 'static,
+    ) -> Result<(), Failure> {
+        let headers = metadata(&[(method::EXPORTER, &[exporter.to_string()])])?;
+        let (packets, outgoing) = mpsc::channel(files::PACKETS_MAX);
+        // The client answers only once it has packets.
+        let incoming =
+            self.channel.stream(method::FILES_OUT, headers, ReceiverStream::new(outgoing).boxed());
+        let mut rest = files::send(dir, FileFilter::default(), incoming, packets).await?;
+        Ok(rest.trailers().await.map(drop)?)
+    }
+
+    /// Sends one file to the client's exporter with this number.
+    pub async fn send_file(
+        &self,
+        exporter: usize,
+        mut content: BoxStream<'static, io::Result<Bytes>>,
+    ) -> Result<(), Failure> {
+        let headers = metadata(&[(method::EXPORTER, &[exporter.to_string()])])?;
+        let (pieces, outgoing) = mpsc::channel(files::PACKETS_MAX);
+        let sent = async move {
+            while let Some(data) = content.try_next().await?
+                && pieces.send(Data { data }).await.is_ok()
+            {}
+            Ok::<_, Status>(())
+        };
+        let answered = async {
+            let call = self.channel.stream::<_, Empty>(
+                method::FILES_OUT,
+                headers,
+                ReceiverStream::new(outgoing).boxed(),
+            );
+            call.await?.trailers().await
+        };
+        Ok(futures::try_join!(sent, answered).map(drop)?)
+    }
+
+    /// The context behind `url`, if that names a stream of the client.
+    pub async fn upload(
+        &self,
+        url: &str,
+    ) -> Result<Option<BoxStream<'static, io::Result<Bytes>>>, Failure> {
+        let Some(path) = url.strip_prefix(method::UPLOAD_URL).filter(|path| path.starts_with('/'))
+        else {
+            return Ok(None);
+        };
+        let headers = metadata(&[
+            ("urlpath", &[path.to_owned()]),
+            ("urlhost", &["buildkit-session".into()]),
+        ])?;
+        let pieces =
+            self.channel.stream(method::UPLOAD, headers, futures::stream::empty::<Empty>().boxed());
+        Ok(Some(grpc::bytes_of(pieces.await?).boxed()))
+    }
+
+    /// Without a user name the secret is an identity token.
+    pub async fn credentials(&self, registry: &str) -> Result<Option<Credentials>, Failure> {
+        let host = if registry == "docker.io" { "registry-1.docker.io" } else { registry };
+        let found: Option<Credentials> =
+            self.ask(method::CREDENTIALS, Name { name: host.into() }).await?;
+        Ok(found.filter(|login| !login.secret.is_empty()))
+    }
+
+    pub async fn secret(&self, id: &str) -> Result<Option<Bytes>, Failure> {
+        Ok(self.ask(method::SECRET, Name { name: id.into() }).await?.map(|found: Data| found.data))
+    }
+
+    pub async fn has_agent(&self, id: &str) -> bool {
+        matches!(self.ask(method::CHECK_AGENT, Name { name: id.into() }).await, Ok(Some(Empty {})))
+    }
+
+    /// Joins one connection to the client's ssh agent.
+    pub async fn forward_agent(&self, id: &str, connection: UnixStream) -> Result<(), Failure> {
+        let (reader, writer) = connection.into_split();
+        let headers = metadata(&[(method::AGENT_ID, &[id.to_owned()])])?;
+        let answers = self.channel.stream(
+            method::FORWARD_AGENT,
+            headers,
+            grpc::until_error(grpc::read_data(reader)),
+        );
+        Ok(grpc::write_data(answers.await?, writer).await?)
+    }
+
+    /// # Errors
+    /// The client's policy does anything but allow the source.
+    pub async fn check_policy(
+        &self,
+        source: proto::SourceOp,
+        platform: dockerfile::Platform,
+    ) -> Result<(), Failure> {
+        let name = source.identifier.clone();
+        let source = Some(proto::PolicySource { source: Some(source) });
+        let request = proto::PolicyRequest { platform: Some(platform.into()), source };
+        let answer: Option<PolicyResponse> = self.ask(method::POLICY, request).await?;
+        let reason = match answer.and_then(|answer| answer.decision) {
+            Some(decision) if decision.action == ALLOW => return Ok(()),
+            Some(decision) if decision.action == DENY => decision
+                .messages
+                .iter()
+                .fold("action DENY".to_owned(), |all, one| all + ": " + &one.name),
+            Some(_) => "a policy that converts sources is not supported".into(),
+            None => "a policy that needs more than the source's name is not supported".into(),
+        };
+        Err(format!("source {name:?} not allowed by policy: {reason}").into())
+    }
+
+    async fn ask<Q: Message, R: Message>(
+        &self,
+        path: &'static str,
+        question: Q,
+    ) -> Result<Option<R>, Failure> {
+        let answer = tokio::time::timeout(ANSWER_LIMIT, self.channel.unary(path, question)).await;
+        match answer.map_err(|_| Failure::new("the client does not answer"))? {
+            Err(status) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => {
+                Ok(None)
+            }
+            answer => Ok(Some(answer?)),
+        }
+    }
+}
+
+impl From<dockerfile::Platform> for proto::Platform {
+    fn from(dockerfile::Platform { os, architecture, variant }: dockerfile::Platform) -> Self {
+        Self { architecture, os, variant }
+    }
+}
+
+const ALLOW: i32 = 0;
+const DENY: i32 = 1;
+/// A credential helper may ask a person.
+const ANSWER_LIMIT: Duration = Duration::from_secs(300);

@@ -1,0 +1,103 @@
+//! The builder behind the server.
+//!
+//! Owns: what the server asks of it. Does not know: an implementation.
+//! Invariant: dropping one of these futures cancels its work.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+
+use crate::proto::{Exporter, PruneRequest, UsageRecord};
+use crate::{BackChannel, Failure, Progress, Vertex};
+
+/// One build as the client has asked for it.
+#[derive(Clone, Default)]
+pub struct Job {
+    pub id: String,
+    /// Options of the Dockerfile frontend, such as `target` and `build-arg:NAME`.
+    pub attrs: BTreeMap<String, String>,
+    pub inputs: BTreeMap<String, Input>,
+    pub entitlements: Vec<String>,
+    pub exporters: Vec<Exporter>,
+    pub cache_imports: Vec<Exporter>,
+    pub cache_exports: Vec<Exporter>,
+    /// Logins in JSON by registry, of a client without a back channel.
+    pub logins: BTreeMap<String, String>,
+    pub client: Option<BackChannel>,
+    /// To be asked before each image, URL and repository.
+    pub policy: Option<BackChannel>,
+    pub progress: Progress,
+}
+
+#[derive(Clone)]
+pub enum Input {
+    /// The result of another target.
+    Artifact(Arc<dyn Artifact>),
+    /// A git repository or a URL.
+    Remote(String),
+}
+
+/// The result of a build, or a source that was fetched.
+pub trait Artifact: Any + Send + Sync {
+    fn metadata(&self) -> BTreeMap<String, String>;
+
+    /// The place of one of its files on this machine, with all links resolved inside it.
+    fn locate(&self, path: &str) -> Result<PathBuf, Failure>;
+}
+
+type Answer<'a, T> = BoxFuture<'a, Result<T, Failure>>;
+
+pub trait Backend: Send + Sync {
+    fn platform(&self) -> dockerfile::Platform;
+
+    /// The address at which steps reach this host; empty if there is none.
+    fn host_gateway(&self) -> String;
+
+    fn solve<'a>(&'a self, job: &'a Job) -> Answer<'a, Arc<dyn Artifact>>;
+
+    /// Fetches a remote source for a client that wants to read it; a download gets `name`.
+    fn fetch<'a>(
+        &'a self,
+        job: &'a Job,
+        url: &'a str,
+        name: &'a str,
+    ) -> Answer<'a, Arc<dyn Artifact>>;
+
+    /// Runs the job's exporters, and returns their response.
+    fn export<'a>(
+        &'a self,
+        job: &'a Job,
+        artifact: Arc<dyn Artifact>,
+    ) -> Answer<'a, BTreeMap<String, String>>;
+
+    /// The records of the cache that pass the filters and the age of `choice`.
+    fn usage(&self, choice: PruneRequest) -> Answer<'_, Vec<UsageRecord>>;
+
+    /// Returns the records that were removed.
+    fn prune(&self, choice: PruneRequest) -> Answer<'_, Vec<UsageRecord>>;
+}
+
+impl Job {
+    /// Empty when it is not given.
+    #[must_use]
+    pub fn attr(&self, key: &str) -> &str {
+        self.attrs.get(key).map_or("", String::as_str)
+    }
+
+    /// A vertex that only this build has.
+    #[must_use]
+    pub fn vertex(&self, name: &str) -> Vertex {
+        self.progress.vertex(crate::digest(format!("{} {name}", self.id).as_bytes()), name)
+    }
+
+    /// # Errors
+    /// The client has opened none.
+    pub fn back_channel(&self) -> Result<&BackChannel, Failure> {
+        self.client
+            .as_ref()
+            .ok_or_else(|| Failure::new("the client has opened no session for its files"))
+    }
+}

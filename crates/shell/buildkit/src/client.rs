@@ -1,0 +1,105 @@
+//! A client of the builder, for `shoal build`.
+//!
+//! Owns: the three calls of one build: its back channel, its progress, and the build itself.
+//! Does not know: flags, and how progress is shown.
+//! Invariant: the daemon gets only the directories, secrets and agents that the options name.
+
+mod services;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures::{FutureExt, StreamExt};
+use http::HeaderMap;
+use tonic::Status;
+
+use crate::grpc::{self, Channel, Connection};
+use crate::progress::to_events;
+use crate::proto::{CacheOptions, Credentials, Exporter, Name, SolveRequest, SolveResponse};
+use crate::{Event, Failure, method, random_id};
+
+/// Finds the login for a registry's host. It may block.
+pub type Logins = Box<dyn Fn(&str) -> Option<Credentials> + Send + Sync>;
+
+#[derive(Default)]
+pub struct Options {
+    /// Options of the Dockerfile frontend.
+    pub attrs: BTreeMap<String, String>,
+    /// `context`, `dockerfile`, and each `NAME` that an attribute gives as `local:NAME`.
+    pub directories: BTreeMap<String, PathBuf>,
+    /// A file that is the context: an archive, or a Dockerfile alone.
+    pub upload: Option<PathBuf>,
+    pub secrets: BTreeMap<String, Vec<u8>>,
+    /// Sockets of ssh agents.
+    pub agents: BTreeMap<String, PathBuf>,
+    pub logins: Option<Logins>,
+    pub entitlements: Vec<String>,
+    /// The attribute `dest` stays here: a directory for `local`, else a file.
+    pub exporters: Vec<Exporter>,
+    pub cache: CacheOptions,
+}
+
+/// Builds over a connection that `POST /grpc` has upgraded, and returns the exporters' response.
+pub async fn build(
+    stream: Box<dyn Connection>,
+    options: Options,
+    on_event: &mut (dyn FnMut(Event) + Send),
+) -> Result<BTreeMap<String, String>, Failure> {
+    let ((channel, connection), id) = (Channel::open(stream).await?, random_id());
+    let solved = channel.unary(method::SOLVE, solve_request(&id, &options));
+    let shown = async {
+        let name = futures::stream::iter([Name { name: id.clone() }]).boxed();
+        let mut responses = channel.stream(method::STATUS, HeaderMap::new(), name).await?;
+        while let Some(response) = responses.message().await? {
+            to_events(response).for_each(&mut *on_event);
+        }
+        Ok::<_, Status>(())
+    };
+    // Their failure is also that of the build, which says it better.
+    let mut tasks = tokio::task::JoinSet::new();
+    tasks.spawn(connection);
+    tasks.spawn(serve_back_channel(channel.clone(), id.clone(), Arc::new(options)).map(drop));
+    let SolveResponse { exporter_response } = futures::join!(solved, shown).0?;
+    Ok(exporter_response)
+}
+
+fn solve_request(id: &str, options: &Options) -> SolveRequest {
+    let (mut frontend_attrs, mut exporters) = (options.attrs.clone(), options.exporters.clone());
+    exporters.iter_mut().for_each(|exporter| drop(exporter.attrs.remove("dest")));
+    if options.upload.is_some() {
+        frontend_attrs.insert("context".into(), format!("{}/{id}", method::UPLOAD_URL));
+    }
+    SolveRequest {
+        reference: id.to_owned(),
+        session: id.to_owned(),
+        frontend: "dockerfile.v0".into(),
+        frontend_attrs,
+        exporters,
+        entitlements: options.entitlements.clone(),
+        cache: Some(options.cache.clone()),
+        ..SolveRequest::default()
+    }
+}
+
+async fn serve_back_channel(
+    channel: Channel,
+    id: String,
+    options: Arc<Options>,
+) -> Result<(), Status> {
+    let dirs = options.directories.iter().filter(|(name, _)| *name != "dockerfile");
+    let dirs: Vec<_> = dirs.map(|(_, dir)| dir.canonicalize().ok()).collect();
+    let shared_key = crate::digest(format!("{:?} {dirs:?}", nix::unistd::gethostname()).as_bytes());
+    let headers =
+        grpc::metadata(&[(method::CHANNEL_ID, &[id]), (method::SHARED_KEY, &[shared_key])])?;
+    let (near, far) = tokio::io::duplex(grpc::PIECE_BYTES);
+    let (reader, writer) = tokio::io::split(near);
+    let incoming = channel
+        .stream(method::SESSION, headers, grpc::until_error(grpc::read_data(reader)))
+        .await?;
+    let served = grpc::serve(
+        Box::new(far),
+        Box::new(move |call| services::answer(Arc::clone(&options), call).boxed()),
+    );
+    futures::join!(grpc::write_data(incoming, writer), served).0
+}

@@ -1,0 +1,122 @@
+//! The transfer of a directory, BuildKit's `DiffCopy`.
+//!
+//! Owns: the form of an entry. The sender lists all entries, parents first; the receiver requests
+//! the files that it lacks by their numbers; then both say that they have finished.
+//! Does not know: which side is the daemon.
+
+mod receive;
+mod send;
+
+use std::fs::Metadata;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
+use nix::libc::{S_IFBLK, S_IFCHR, S_IFDIR, S_IFIFO, S_IFLNK, S_IFMT, S_IFREG};
+use tonic::Status;
+
+pub(crate) use self::receive::{Destination, receive, request_queue};
+pub(crate) use self::send::send;
+use crate::proto::{Packet, PacketKind, Stat};
+
+pub(crate) trait Packets:
+    Stream<Item = Result<Packet, Status>> + Unpin + Send + 'static
+{
+}
+impl<T: Stream<Item = Result<Packet, Status>> + Unpin + Send + 'static> Packets for T {}
+
+impl Packet {
+    fn of(kind: PacketKind, id: u32) -> Self {
+        Self { kind: kind.into(), id, ..Self::default() }
+    }
+}
+
+impl Stat {
+    /// Describes the entry at `path` under `name`. A socket becomes an empty file, as docker's
+    /// does.
+    pub(crate) fn of(path: &Path, name: &Path, meta: &Metadata) -> io::Result<Self> {
+        let kind =
+            KINDS.iter().find(|(unix, _)| *unix == meta.mode() & S_IFMT).map_or(0, |(_, go)| *go);
+        let special: u32 =
+            SPECIAL.iter().filter(|(unix, _)| meta.mode() & unix != 0).map(|(_, go)| go).sum();
+        let attribute = |key: std::ffi::OsString| {
+            let value = xattr::get(path, &key).ok()??;
+            Some((key.into_string().ok()?, value.into()))
+        };
+        Ok(Self {
+            path: bytes_of(name),
+            mode: meta.mode() & 0o777 | kind | special,
+            uid: meta.uid(),
+            gid: meta.gid(),
+            size: if meta.is_file() { meta.len() as i64 } else { 0 },
+            modified_ns: modified_ns(meta),
+            link: if meta.is_symlink() { bytes_of(&path.read_link()?) } else { Bytes::new() },
+            major: nix::sys::stat::major(meta.rdev()),
+            minor: nix::sys::stat::minor(meta.rdev()),
+            xattrs: xattr::list(path).into_iter().flatten().filter_map(attribute).collect(),
+        })
+    }
+
+    /// Its `st_mode`.
+    fn unix_mode(&self) -> u32 {
+        let kind =
+            KINDS.iter().find(|(_, go)| self.mode & go == *go).map_or(S_IFREG, |(unix, _)| *unix);
+        let special: u32 =
+            SPECIAL.iter().filter(|(_, go)| self.mode & go != 0).map(|(unix, _)| unix).sum();
+        self.mode & 0o777 | kind | special
+    }
+}
+
+fn bytes_of(path: &Path) -> Bytes {
+    Bytes::copy_from_slice(path.as_os_str().as_bytes())
+}
+
+fn modified_ns(meta: &Metadata) -> i64 {
+    meta.mtime().saturating_mul(1_000_000_000).saturating_add(meta.mtime_nsec())
+}
+
+/// Waits for the peer's next packet, on a thread that may block.
+fn next_packet(incoming: &mut impl Packets) -> Result<Packet, Status> {
+    let next = tokio::runtime::Handle::current()
+        .block_on(tokio::time::timeout(SILENCE_LIMIT, incoming.next()));
+    let packet = next.ok().flatten().ok_or_else(broken)??;
+    if packet.kind() == PacketKind::Error {
+        return Err(Status::unknown(String::from_utf8_lossy(&packet.data)));
+    }
+    Ok(packet)
+}
+
+fn broken() -> Status {
+    Status::aborted("the transfer of files broke off")
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Status> + Send + 'static,
+) -> Result<T, Status> {
+    tokio::task::spawn_blocking(work).await.map_err(|_| broken())?
+}
+
+fn about(path: &Path) -> impl Fn(io::Error) -> Status {
+    move |error| Status::unknown(format!("{}: {error}", path.display()))
+}
+
+/// Bits of Linux, and of Go's `FileMode`.
+const KINDS: [(u32, u32); 5] = [
+    (S_IFDIR, 1 << 31),
+    (S_IFLNK, 1 << 27),
+    (S_IFCHR, 1 << 26 | 1 << 21),
+    (S_IFBLK, 1 << 26),
+    (S_IFIFO, 1 << 25),
+];
+const SPECIAL: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
+
+pub(crate) const PACKETS_MAX: usize = 64;
+/// A client may walk a large tree without finding anything to send.
+const SILENCE_LIMIT: Duration = Duration::from_secs(600);
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,82 @@
+//! A sender and a receiver joined in memory.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::*;
+use crate::FileFilter;
+
+fn mirror(dir: &Path) -> Destination {
+    Destination {
+        dir: Box::new(dir.to_owned()),
+        is_mirror: true,
+        room_bytes: 1 << 20,
+        progress: None,
+    }
+}
+
+/// Returns the bytes of content that travelled.
+async fn transfer(from: &Path, to: &Path, filter: FileFilter) -> Result<usize, Status> {
+    let ((queue, requests), (packets, incoming)) = (request_queue(), tokio::sync::mpsc::channel(1));
+    let bytes = Arc::new(AtomicUsize::new(0));
+    let count = Arc::clone(&bytes);
+    let incoming = ReceiverStream::new(incoming).map(move |packet: Packet| {
+        count.fetch_add(packet.data.len(), Ordering::Relaxed);
+        Ok(packet)
+    });
+    let sent = send(from.to_owned(), filter, async { Ok(requests.map(Ok)) }, packets);
+    futures::join!(receive(incoming, queue, mirror(to)), sent).0?;
+    Ok(bytes.load(Ordering::Relaxed))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_changes_travel_and_the_mirror_follows() {
+    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (from, to, all) = (from.path(), to.path(), FileFilter::default);
+    fs::create_dir(from.join("d")).unwrap();
+    ["a", "b", "d/c", "gone"].iter().for_each(|name| fs::write(from.join(name), "12345").unwrap());
+    assert_eq!(transfer(from, to, all()).await.unwrap(), 20);
+    assert_eq!(transfer(from, to, all()).await.unwrap(), 0);
+    fs::write(from.join("a"), "123").unwrap();
+    fs::remove_file(from.join("gone")).unwrap();
+    fs::remove_dir_all(from.join("d")).unwrap();
+    symlink("a", from.join("d")).unwrap();
+    assert_eq!(transfer(from, to, all()).await.unwrap(), 3);
+    assert_eq!(fs::read_to_string(to.join("d")).unwrap(), "123");
+    assert!(!to.join("gone").exists());
+    transfer(from, to, FileFilter { paths: vec!["b*".into()], ..all() }).await.unwrap();
+    assert_eq!(fs::read_dir(to).unwrap().count(), 1);
+    fs::write(from.join("large"), vec![0; 2 << 20]).unwrap();
+    assert!(transfer(from, to, all()).await.unwrap_err().message().contains("no space"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn entries_that_leave_the_directory_are_refused() {
+    let entry = |path: &'static str, mode, link: &'static str| Stat {
+        path: path.into(),
+        mode,
+        link: link.into(),
+        ..Stat::default()
+    };
+    let (dir, link) = (1 << 31 | 0o755, 1 << 27);
+    for entries in [
+        vec![entry("../out", dir, "")],
+        vec![entry("d", dir, ""), entry("d/..", dir, "")],
+        vec![entry("l", link, ".."), entry("l/out", dir, "")],
+        vec![entry("d", dir, ""), entry("d", link, "..")],
+        vec![entry("hard", 0o644, "../other")],
+    ] {
+        let top = tempfile::tempdir().unwrap();
+        fs::create_dir(top.path().join("in")).unwrap();
+        let packets = futures::stream::iter(entries)
+            .map(|stat| Ok(Packet { stat: Some(stat), ..Packet::default() }));
+        let refusal =
+            receive(packets, request_queue().0, mirror(&top.path().join("in"))).await.unwrap_err();
+        assert!(refusal.message().contains("outside the directory"), "{refusal}");
+        assert_eq!(fs::read_dir(top.path()).unwrap().count(), 1);
+    }
+}

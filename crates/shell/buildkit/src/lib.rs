@@ -1,0 +1,51 @@
+//! BuildKit's protocol, which `docker build`, buildx and Compose speak: the server and a client.
+//!
+//! Owns: the gRPC services, the back channel to the client, the transfer of files, progress.
+//! Does not know: how anything is built; a [`Backend`] does that.
+//! Invariant: a build belongs to its client's calls, and ends when they are dropped.
+
+mod back_channel;
+mod backend;
+pub mod client;
+mod failure;
+mod files;
+mod grpc;
+mod method;
+mod progress;
+mod server;
+
+/// The messages of `proto/buildkit`.
+#[allow(clippy::all, unreachable_pub)]
+pub mod proto {
+    include!("generated/buildkit.rs");
+}
+
+pub use back_channel::{BackChannel, FileFilter};
+pub use backend::{Artifact, Backend, Input, Job};
+pub use failure::Failure;
+pub use progress::{Event, Progress, Vertex, encode_events, now};
+pub use server::Server;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// `sha256:…` of the bytes.
+#[must_use]
+pub fn digest(bytes: &[u8]) -> String {
+    format!("sha256:{}", hex(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref()))
+}
+
+#[must_use]
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// A name for a build, a back channel or a record.
+#[must_use]
+pub fn random_id() -> String {
+    let random = ring::rand::generate::<[u8; 16]>(&ring::rand::SystemRandom::new());
+    hex(&random.expect("the kernel has random numbers once it has started").expose()[..12])
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,247 @@
+//! The server: BuildKit's `Control` service, and the meeting of the calls of one build.
+//!
+//! Owns: open builds and back channels, by their ids. Does not know: HTTP/1 and its upgrades.
+//! Invariant: the calls of a build come in any order. The first makes its record, and the others
+//! wait a bounded time for what is missing.
+
+mod bridge;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use futures::{FutureExt, StreamExt};
+use http::HeaderMap;
+use tokio::sync::{SetOnce, watch};
+use tokio::time::timeout;
+use tonic::Status;
+
+use crate::grpc::{self, Call, Channel, Connection, Reply, replies, reply, request};
+use crate::progress::to_responses;
+use crate::proto::{self, Exporter, Name, PruneRequest, ReturnRequest, SolveRequest, UsageRecord};
+use crate::{Artifact, BackChannel, Backend, Failure, Job, Progress, locked, method};
+
+/// Clones share everything.
+#[derive(Clone)]
+pub struct Server(Arc<Shared>);
+
+struct Shared {
+    backend: Arc<dyn Backend>,
+    builds: Mutex<BTreeMap<String, Weak<Build>>>,
+    channels: watch::Sender<BTreeMap<String, BackChannel>>,
+}
+
+#[derive(Default)]
+struct Build {
+    progress: Progress,
+    request: SetOnce<SolveRequest>,
+    /// The end of the client's part, when it drives the build over the bridge.
+    returned: SetOnce<ReturnRequest>,
+    ended: SetOnce<()>,
+    artifacts: Mutex<BTreeMap<String, Arc<dyn Artifact>>>,
+}
+
+/// Ends a build, also when its call is dropped.
+struct Ending(Arc<Build>);
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        self.0.progress.close();
+        let (build, _) = (Arc::clone(&self.0), self.0.ended.set(()));
+        // A late `Status` call, and a target that builds on this one, still need the record.
+        tokio::spawn(tokio::time::sleep(MEETING_LIMIT).map(|()| drop(build)));
+    }
+}
+
+impl Server {
+    #[must_use]
+    pub fn new(backend: Arc<dyn Backend>) -> Self {
+        Self(Arc::new(Shared { backend, builds: Mutex::default(), channels: <_>::default() }))
+    }
+
+    /// Answers gRPC on a connection until it ends.
+    pub async fn serve(self, stream: Box<dyn Connection>) {
+        grpc::serve(stream, Box::new(move |call| self.clone().answer(call).boxed())).await;
+    }
+
+    /// Keeps a connection as the back channel that `headers` name, until it ends.
+    pub async fn attach(self, headers: HeaderMap, stream: Box<dyn Connection>) {
+        struct Listed(Server, String);
+        impl Drop for Listed {
+            fn drop(&mut self) {
+                self.0.0.channels.send_modify(|all| drop(all.remove(&self.1)));
+            }
+        }
+        let Ok((channel, connection)) = Channel::open(stream).await else { return };
+        let (id, shared_key) =
+            (grpc::value(&headers, method::CHANNEL_ID), grpc::value(&headers, method::SHARED_KEY));
+        self.0
+            .channels
+            .send_modify(|all| drop(all.insert(id.clone(), BackChannel { channel, shared_key })));
+        let _listed = Listed(self, id);
+        connection.await;
+    }
+
+    /// Waits for the back channel with this id; there is none for an empty id.
+    pub async fn back_channel(&self, id: &str) -> Result<Option<BackChannel>, Failure> {
+        if id.is_empty() {
+            return Ok(None);
+        }
+        let mut channels = self.0.channels.subscribe();
+        match timeout(MEETING_LIMIT, channels.wait_for(|all| all.contains_key(id))).await {
+            Ok(Ok(all)) => Ok(all.get(id).cloned()),
+            _ => Err(format!("no active session for {id}").into()),
+        }
+    }
+
+    /// Prunes the cache, of which builds that have ended hold nothing then.
+    pub async fn prune(&self, choice: PruneRequest) -> Result<Vec<UsageRecord>, Failure> {
+        for build in self.builds().iter().filter(|build| build.ended.initialized()) {
+            locked(&build.artifacts).clear();
+        }
+        self.0.backend.prune(choice).await
+    }
+
+    async fn answer(self, call: Call) -> Result<Reply, Status> {
+        Ok(match call.uri().path() {
+            method::WORKERS => reply(proto::Workers { records: vec![self.worker(call).await?] }),
+            method::INFO => reply(proto::Info { version: self.worker(call).await?.version }),
+            method::SOLVE => reply(proto::SolveResponse {
+                exporter_response: self.solve(request(call).await?).await?,
+            }),
+            method::STATUS => {
+                let Name { name } = request(call).await?;
+                let batches = self.started(&name).await?.progress.batches();
+                replies(
+                    batches
+                        .flat_map(|events| futures::stream::iter(to_responses(events)))
+                        .map(Ok)
+                        .boxed(),
+                )
+            }
+            method::SESSION => {
+                let (near, far) = tokio::io::duplex(grpc::PIECE_BYTES);
+                let (reader, writer) = tokio::io::split(near);
+                let attached = self.attach(call.headers().clone(), Box::new(far));
+                let both =
+                    futures::future::join(grpc::write_data(grpc::requests(call), writer), attached);
+                grpc::beside(grpc::read_data(reader), both.map(|_| Ok(())).boxed())
+            }
+            method::USAGE => {
+                let proto::UsageRequest { filter, age_limit } = request(call).await?;
+                let choice = PruneRequest { filter, keep_duration: age_limit, ..<_>::default() };
+                reply(proto::Usage { records: self.0.backend.usage(choice).await? })
+            }
+            method::PRUNE => replies(
+                futures::stream::iter(self.prune(request(call).await?).await?).map(Ok).boxed(),
+            ),
+            _ => self.answer_bridge(call).await?,
+        })
+    }
+
+    /// It has no snapshotter label, so buildx itself refuses what needs containerd's image store.
+    async fn worker(&self, call: Call) -> Result<proto::Worker, Status> {
+        let proto::Empty {} = request(call).await?;
+        Ok(proto::Worker {
+            id: "shoal".into(),
+            labels: BTreeMap::from([(GATEWAY_LABEL.into(), self.0.backend.host_gateway())]),
+            platforms: vec![self.0.backend.platform().into()],
+            version: Some(proto::Version {
+                package: "shoal".into(),
+                version: PROTOCOL_VERSION.into(),
+            }),
+        })
+    }
+
+    async fn solve(&self, request: SolveRequest) -> Result<BTreeMap<String, String>, Status> {
+        let build = self.build(&request.reference)?;
+        let taken =
+            |_| Status::already_exists(format!("build {} exists already", request.reference));
+        build.request.set(request.clone()).map_err(taken)?;
+        let _ending = Ending(Arc::clone(&build));
+        if request.definition.is_some() {
+            return Err(bridge::not_a_dockerfile("LLB").into());
+        }
+        let job = self.job(&build).await?;
+        let artifact = if request.frontend.is_empty() {
+            let ReturnRequest { result, error } = build.returned.wait().await.clone();
+            error.map_or(Ok(()), Err)?;
+            let id = result.and_then(|result| result.reference).unwrap_or_default().id;
+            // Buildx begins with a build of nothing, to learn the capabilities.
+            if id.is_empty() {
+                return Ok(BTreeMap::new());
+            }
+            self.artifact(&id)?
+        } else {
+            self.run_frontend(job.clone(), &request.frontend, request.frontend_inputs).await?
+        };
+        Ok(self.0.backend.export(&job, artifact).await?)
+    }
+
+    async fn job(&self, build: &Build) -> Result<Job, Failure> {
+        let request = build.request.wait().await.clone();
+        if request.source_policy.is_some_and(|policy| !policy.rules.is_empty()) {
+            return Err(Failure::new("source policies with fixed rules are not supported"));
+        }
+        let (mut exporters, cache) = (request.exporters, request.cache.unwrap_or_default());
+        if exporters.is_empty() && !request.old_exporter.is_empty() {
+            exporters
+                .push(Exporter { kind: request.old_exporter, attrs: request.old_exporter_attrs });
+        }
+        Ok(Job {
+            id: request.reference,
+            attrs: request.frontend_attrs,
+            inputs: BTreeMap::new(),
+            logins: BTreeMap::new(),
+            entitlements: request.entitlements,
+            exporters,
+            cache_imports: cache.imports,
+            cache_exports: cache.exports,
+            client: self.back_channel(&request.session).await?,
+            policy: self.back_channel(&request.policy_session).await?,
+            progress: build.progress.clone(),
+        })
+    }
+
+    fn builds(&self) -> Vec<Arc<Build>> {
+        locked(&self.0.builds).values().filter_map(Weak::upgrade).collect()
+    }
+
+    fn build(&self, id: &str) -> Result<Arc<Build>, Status> {
+        let mut builds = locked(&self.0.builds);
+        if let Some(known) = builds.get(id).and_then(Weak::upgrade) {
+            return Ok(known);
+        }
+        builds.retain(|_, build| build.strong_count() > 0);
+        if builds.len() >= BUILDS_MAX {
+            return Err(Status::resource_exhausted(format!(
+                "more than {BUILDS_MAX} builds at once"
+            )));
+        }
+        let build = Arc::default();
+        builds.insert(id.to_owned(), Arc::downgrade(&build));
+        Ok(build)
+    }
+
+    /// The build, once its `Solve` call has come.
+    async fn started(&self, id: &str) -> Result<Arc<Build>, Status> {
+        let build = self.build(id)?;
+        timeout(MEETING_LIMIT, build.request.wait())
+            .await
+            .map_err(|_| Status::not_found(format!("no such job {id}")))?;
+        Ok(build)
+    }
+
+    fn artifact(&self, id: &str) -> Result<Arc<dyn Artifact>, Failure> {
+        let found =
+            self.builds().iter().find_map(|build| locked(&build.artifacts).get(id).cloned());
+        found.ok_or_else(|| format!("the result {id} is gone: build it again").into())
+    }
+}
+
+/// The release of BuildKit whose behaviour the tests record.
+const PROTOCOL_VERSION: &str = "v0.32.2";
+/// Buildx puts its value in the place of `host-gateway` in `--add-host`.
+const GATEWAY_LABEL: &str = "org.mobyproject.buildkit.worker.moby.host-gateway-ip";
+const MEETING_LIMIT: Duration = Duration::from_secs(30);
+const BUILDS_MAX: usize = 10_000;

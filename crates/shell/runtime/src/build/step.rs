@@ -1,0 +1,216 @@
+//! The container of one RUN step.
+//!
+//! Owns: its whole life. Does not know: what its mounts stand for.
+//! Invariant: it has no record and is in no list, so no client sees it, and the next daemon kills
+//! it as a leftover. Its mount points lie in a layer of their own, which is thrown away.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::{Arc, PoisonError};
+
+use bytes::Bytes;
+use ports::runtime::{ContainerConfig, MountedDataFile, RuntimeError};
+use shim::files;
+use shim::oci::{Config, Resources};
+use tokio::sync::mpsc;
+use types::VolumeOptions;
+
+use super::{Scratch, Snapshot};
+use crate::container::{Container, Phase};
+use crate::create::{build, make_dir, make_layer, with_hostname};
+use crate::fail::{blocking, io_failed, refused};
+use crate::image::init::{Lower, PathKind};
+use crate::record::ContainerRecord;
+use crate::spec::{MountPlan, Sources, inside, resolve_program};
+use crate::standalone::INIT_LAYER;
+use crate::sweep::keep_layers;
+use crate::{Attach, ContainerRuntime, Inner, Limits, StreamEvent, hostfiles, operate, streams};
+
+#[derive(Debug, Default)]
+pub struct StepConfig {
+    /// The source of a mount of the kind image is a key of `sources`.
+    pub container: ContainerConfig,
+    pub base: Snapshot,
+    pub sources: BTreeMap<String, StepSource>,
+    pub secrets: Vec<MountedDataFile>,
+    pub limits: Limits,
+    /// Empty: the daemon's.
+    pub cgroup_parent: String,
+}
+
+#[derive(Debug)]
+pub struct StepSource {
+    /// Not empty.
+    pub snapshot: Snapshot,
+    /// The mount's subpath is one.
+    pub is_directory: bool,
+}
+
+#[derive(Debug)]
+pub enum StepEnd {
+    Done(Snapshot),
+    Failed { code: i32, is_out_of_memory: bool },
+}
+
+impl ContainerRuntime {
+    /// Runs a step, and sends its output with `true` for standard error. It is killed when the
+    /// receiver is dropped; `held` lives until its processes are gone.
+    pub async fn run_step(
+        &self,
+        config: StepConfig,
+        output: mpsc::Sender<(bool, Bytes)>,
+        held: Box<dyn Send>,
+    ) -> Result<StepEnd, RuntimeError> {
+        let inner = Arc::clone(&self.inner);
+        let whole = tokio::spawn(async move {
+            let (_held, config) = (held, Arc::new(config));
+            let id = &config.container.id;
+            let _dirs = [inner.container_dir(id), inner.container_run_dir(id)].map(Scratch);
+            let (this, own) = (Arc::clone(&inner), Arc::clone(&config));
+            let container = Arc::new(blocking(STEP, move || prepare(&this, &own)).await?);
+            let followed = follow(&inner, &container, &output).await;
+            if container.phase().is_alive() {
+                operate::kill(&container).await?;
+            }
+            let kept = keep_layers(&inner).await;
+            blocking(STEP, move || {
+                let _kept = kept;
+                container.wait_for_shim(operate::SHIM_END_LIMIT)?;
+                container.kill_group()?;
+                match followed.map(|()| container.phase())? {
+                    Phase::Exited(exit) if exit.code == 0 => inner
+                        .stack_upper(&container.dir, &config.base, &config.base)
+                        .map(StepEnd::Done),
+                    Phase::Exited(exit) => {
+                        Ok(StepEnd::Failed { code: exit.code, is_out_of_memory: exit.oom })
+                    }
+                    _ => Err(refused(STEP, "its shim has vanished")),
+                }
+            })
+            .await
+        });
+        whole.await.map_err(|_| refused(STEP, "its task has ended"))?
+    }
+}
+
+async fn follow(
+    inner: &Inner,
+    container: &Arc<Container>,
+    output: &mpsc::Sender<(bool, Bytes)>,
+) -> Result<(), RuntimeError> {
+    let turn = Arc::clone(&container.shared.turn).lock_owned().await;
+    operate::launch(container, &inner.binary, 1, turn).await?;
+    let wanted = Attach { stdin: false, stdout: true, stderr: true, recent: false, lossless: true };
+    let (mut reader, _writer) = streams::attach(container, wanted).await?;
+    loop {
+        let event = tokio::select! {
+            biased;
+            () = output.closed() => return Err(refused(STEP, "nobody waits for it")),
+            event = reader.next() => event,
+        };
+        match event {
+            Some(StreamEvent::Output { stderr, bytes }) => drop(output.send((stderr, bytes)).await),
+            Some(StreamEvent::Missed(_)) => {}
+            Some(StreamEvent::Ended(_)) | None => return Ok(()),
+        }
+    }
+}
+
+fn prepare(inner: &Arc<Inner>, step: &StepConfig) -> Result<Container, RuntimeError> {
+    let config = with_hostname(&step.container)?;
+    let (id, dir) = (config.id.clone(), inner.container_dir(&config.id));
+    let parent = match step.cgroup_parent.as_str() {
+        "" => inner.options.instance_group(),
+        own => inside(own.as_ref()),
+    };
+    let record = ContainerRecord {
+        cgroup: parent.join(&id),
+        id,
+        boot_id: inner.boot_id.clone(),
+        ..<_>::default()
+    };
+    let failed = io_failed(STEP, &dir);
+    make_dir(&inner.container_run_dir(&record.id))
+        .and_then(|()| make_dir(&dir))
+        .map_err(&failed)?;
+    make_layer(&dir, &config, &record)?;
+    hostfiles::write_all(&dir, &config, "").map_err(&failed)?;
+    let program = resolve_program(&config, &<_>::default())?;
+    let mounts = MountPlan::new(&config, &dir, &[], &StepSources { inner, step })?;
+    let (names, init) = (step.base.names(), dir.join(INIT_LAYER));
+    let layers = [inner.store.layer_links(&names)?, vec![init.display().to_string()]].concat();
+    let (mut launch, mut spec) = build(inner, &config, layers, &program, &record, mounts)?;
+    launch.more.volatile = true;
+    launch.more.shims_group = Some(inner.options.instance_group().join(shim::SHIMS_GROUP));
+    let devices = std::mem::take(&mut spec.linux.resources.devices);
+    spec.linux.resources = Resources { devices, ..step.limits.resources(inner.features())? };
+    Lower::make_mount_points(&inner.store, &names, &init, &mount_points(step, &spec))
+        .map_err(&failed)?;
+    for (name, bytes) in
+        [(files::SPEC, serde_json::to_vec(&spec)), (files::LAUNCH, serde_json::to_vec(&launch))]
+    {
+        bytes
+            .map_err(Into::into)
+            .and_then(|bytes| fs::write(dir.join(name), bytes))
+            .map_err(&failed)?;
+    }
+    let container = Container::unlisted(inner, record);
+    container.given.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&step.secrets);
+    Ok(container)
+}
+
+/// Targets that lie in the root file system, and not in another mount.
+fn mount_points(step: &StepConfig, spec: &Config) -> Vec<(PathBuf, PathKind)> {
+    let mut points: Vec<(PathBuf, PathKind)> = Vec::new();
+    for mount in &spec.mounts {
+        let own = step
+            .container
+            .spec
+            .mounts
+            .iter()
+            .find(|own| mount.destination == inside(own.target.as_ref()));
+        let is_directory = match own.and_then(|own| step.sources.get(&own.source)) {
+            Some(source) => source.is_directory,
+            None => mount.kind != "bind" || std::path::Path::new(&mount.source).is_dir(),
+        };
+        if !points.iter().any(|(above, _)| mount.destination.starts_with(above)) {
+            points.push((
+                mount.destination.clone(),
+                if is_directory { PathKind::Directory } else { PathKind::Other },
+            ));
+        }
+    }
+    points
+}
+
+struct StepSources<'a> {
+    inner: &'a Inner,
+    step: &'a StepConfig,
+}
+
+impl Sources for StepSources<'_> {
+    fn volume(
+        &self,
+        _: Option<&str>,
+        _: &VolumeOptions,
+    ) -> Result<(String, PathBuf), RuntimeError> {
+        Err(refused(STEP, "it cannot have a volume"))
+    }
+
+    fn image(&self, key: &str) -> Result<Vec<String>, RuntimeError> {
+        let source =
+            self.step.sources.get(key).ok_or_else(|| refused(STEP, "a mount has no source"))?;
+        self.inner.store.layer_links(&source.snapshot.names())
+    }
+
+    fn api(&self) -> PathBuf {
+        self.inner.options.run_dir.join(crate::API_SOCKET)
+    }
+
+    fn data(&self) -> PathBuf {
+        self.inner.options.data_dir.clone()
+    }
+}
+
+const STEP: &str = "run the step";

@@ -1,0 +1,38 @@
+"""Clients and image archives, for the suites that `run` starts."""
+
+import os
+import re
+import runpy
+import subprocess
+import types
+from pathlib import Path
+
+HERE = Path(__file__).parent.resolve()
+WORK = Path(os.environ["WORK"])
+SHOAL = [os.environ["SHOAL_BIN"], "-H", os.environ["DOCKER_HOST"]]
+DOCKER = [os.environ["CLIENTS"] + "/conda/bin/docker"]
+# It has no buildx, and speaks to BuildKit through POST /build.
+OLD_DOCKER = [os.environ["CLIENTS"] + "/docker"]
+
+# The program that recorded the cases also reads and compares images.
+recorder = types.SimpleNamespace(**runpy.run_path(str(HERE / "dockerfiles/make")))
+BASE = recorder.read_image(WORK / "busybox.tar")
+
+
+def call(words: list, cwd: Path | None = None, env: dict | None = None, stdin: bytes = b"") -> tuple[int, str]:
+    """Returns the exit code and all output, without colours."""
+    done = subprocess.run(words, cwd=cwd, env={**os.environ, **(env or {})}, input=stdin, timeout=300,
+                          stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
+    return done.returncode, re.sub(r"\x1b\[[0-9;]*m", "", done.stdout.decode(errors="replace"))
+
+
+def must(words: list, **options) -> str:
+    code, output = call(words, **options)
+    assert code == 0, f"{words}: exit code {code}\n{output}"
+    return output
+
+
+def write(folder: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)

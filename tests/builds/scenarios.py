@@ -1,0 +1,293 @@
+"""Builds as users run them, beyond one Dockerfile and its image."""
+
+import functools
+import hashlib
+import http.server
+import json
+import re
+import shlex
+import subprocess
+import tarfile
+import tempfile
+import threading
+import time
+import unittest
+from pathlib import Path
+from typing import Callable
+
+from common import DOCKER, OLD_DOCKER, SHOAL, WORK, call, must, write
+
+RANDOM = "cat /proc/sys/kernel/random/uuid"
+# The host's address in tests/host.sh.
+HOST = "10.254.9.2"
+
+
+class Files(http.server.SimpleHTTPRequestHandler):
+    def do_GET(self) -> None:
+        if "private" in self.path and self.headers["Authorization"] != "Bearer t0ken":
+            return self.send_error(401)
+        super().do_GET()
+
+    def log_message(self, *_) -> None:
+        pass
+
+
+class Scenario(unittest.TestCase):
+    def setUp(self) -> None:
+        self.dir = Path(tempfile.mkdtemp(dir=WORK))
+
+    def write(self, dockerfile: str, **files: str) -> None:
+        write(self.dir, {"Dockerfile": dockerfile, **files})
+
+    def docker(self, line: str, client: list = DOCKER, **options) -> str:
+        return must([*client, *shlex.split(line)], cwd=self.dir, **options)
+
+    def shoal(self, line: str) -> str:
+        return self.docker(line, SHOAL)
+
+    def refused(self, line: str, words: str, client: list = DOCKER, **options) -> None:
+        code, log = call([*client, *shlex.split(line)], self.dir, **options)
+        self.assertNotEqual(code, 0, log)
+        self.assertIn(words, log)
+
+    def build(self, options: str = "", client: list = SHOAL) -> list[str]:
+        """Returns the words of the image's /out."""
+        self.log = self.docker(f"build --progress=plain -t built {options} .", client)
+        return self.out()
+
+    def out(self, image: str = "built") -> list[str]:
+        return self.shoal(f"run --rm --network none {image} cat /out").split()
+
+    def start(self, words: list) -> subprocess.Popen:
+        process = subprocess.Popen(words, cwd=self.dir, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        self.addCleanup(process.wait)
+        self.addCleanup(process.kill)
+        return process
+
+    def serve(self) -> str:
+        server = http.server.ThreadingHTTPServer(("", 0), functools.partial(Files, directory=self.dir))
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        self.addCleanup(server.server_close)
+        self.addCleanup(server.shutdown)
+        return f"http://{HOST}:{server.server_port}"
+
+    def until(self, holds: Callable[[], object]) -> None:
+        deadline = time.monotonic() + 60
+        while not holds():
+            self.assertLess(time.monotonic(), deadline)
+            time.sleep(0.02)
+
+
+class Cache(Scenario):
+    def test_content_counts_and_times_do_not(self) -> None:
+        self.write(f"FROM busybox\nRUN {RANDOM} >out\nCOPY --exclude=b . /c\nRUN {RANDOM} >>out", a="1", b="1")
+        first, image = self.build(client=DOCKER), self.docker("build -q .")
+        write(self.dir, {"a": "1", "b": "2"})
+        self.assertEqual(self.build(client=DOCKER), first)
+        self.assertEqual(self.log.count("CACHED"), 3, self.log)
+        self.assertIn("writing image " + image.strip(), self.log)
+        for change in (lambda path: path.write_text("2"), lambda path: path.chmod(0o755), Path.unlink):
+            change(self.dir / "a")
+            before, first = first, self.build()
+            self.assertEqual([old == new for old, new in zip(before, first)], [True, False])
+
+    def test_a_stage_that_ran_anew_and_came_out_the_same_changes_nothing(self) -> None:
+        self.write("FROM busybox AS one\nARG A\nRUN echo ${A%.*} >f\n"
+                   f"FROM busybox\nCOPY --from=one f /\nRUN {RANDOM} >out")
+        first = self.build("--build-arg A=1.1")
+        self.assertEqual(self.build("--build-arg A=1.2"), first)
+        self.assertNotEqual(self.build("--build-arg A=2.1"), first)
+
+    def test_a_stage_that_was_built_without_cache_is_used_by_later_builds(self) -> None:
+        self.write(f"FROM busybox AS one\nRUN {RANDOM} >f\nFROM one\nRUN cp f out")
+        first = self.build()
+        self.shoal("build --no-cache --target one .")
+        second = self.build()
+        self.assertEqual(len({*first, *second, *self.build("--no-cache-filter one")}), 3)
+
+    def test_a_linked_layer_outlives_its_base(self) -> None:
+        self.write("FROM busybox\nARG A\nRUN echo $A >a\nCOPY --link out /\nCOPY --link out /", out="linked")
+        self.build("--build-arg A=1")
+        self.assertEqual(self.build("--build-arg A=2"), ["linked"])
+        self.assertIn("CACHED", self.log)
+
+    def test_stages_run_side_by_side_and_equal_steps_once(self) -> None:
+        meet = "RUN --mount=type=cache,target=/meet echo x >>meet/{0} && " \
+               "timeout 60 sh -c 'until [ -e meet/{1} ]; do sleep 0.1; done' && sleep 0.3 && cp meet/{0} /\n"
+        self.write("FROM busybox AS a\n" + meet.format("a", "b") + "FROM busybox\n" + meet.format("b", "a")
+                   + "RUN --mount=from=a,target=/s cat s/a b >out")
+        other = self.start([*SHOAL, "build", "."])
+        self.assertEqual((self.build(), other.wait()), (["x", "x"], 0))
+
+    def test_cache_mounts_stay_until_a_prune(self) -> None:
+        self.write("FROM busybox\nARG A\nRUN --mount=type=cache,target=/kept echo $A >>kept/f && cp kept/f out")
+        self.build("--build-arg A=1")
+        self.assertRegex(self.docker("buildx du --verbose"), "cached mount /kept")
+        self.docker("buildx prune -f --filter until=1h")
+        self.assertEqual(self.build("--build-arg A=2"), ["1", "2"])
+        self.docker("buildx prune -f --filter type=exec.cachemount")
+        self.assertEqual(self.build("--build-arg A=2") + self.build("--build-arg A=3"), ["1", "2", "3"])
+        self.docker("builder prune -af", OLD_DOCKER)
+        self.assertRegex(self.docker("system df"), r"Build Cache +0 +0 +0B")
+        self.assertEqual(list((WORK / "data/build/folders").iterdir()), [])
+        self.assertEqual(self.out(), ["3"])
+
+    def test_an_image_in_a_registry_is_a_base_and_a_cache(self) -> None:
+        settings = "version: 0.1\nstorage: {inmemory: {}}\nhttp: {addr: '127.0.0.1:5000'}"
+        self.write(f"FROM busybox\nRUN {RANDOM} >out # pushed", settings=settings)
+        self.start(["docker-registry", "serve", "settings"])
+        self.until(lambda: call(["busybox", "wget", "-qO-", "http://127.0.0.1:5000/v2/"])[0] == 0)
+        name = "127.0.0.1:5000/app"
+        self.docker(f"build --push --cache-to type=inline -t {name} .")
+        first = self.out(name)
+        for options, text in ((f"--cache-from {name}", None), ("--pull", f"FROM {name}\nRUN true")):
+            call([*SHOAL, "image", "rm", name, "built"])
+            self.shoal("builder prune -af")
+            if text:
+                self.write(text)
+            self.assertEqual(self.build(options, DOCKER), first)
+
+
+class Steps(Scenario):
+    def test_a_secret_is_in_no_log_and_no_file_of_the_node(self) -> None:
+        self.write("FROM busybox\nRUN --mount=type=secret,id=k --mount=type=secret,id=k,env=K "
+                   "cat /run/secrets/k && echo $K >&2 && echo ${#K} >out", key="s3cr3t-value")
+        self.assertEqual(self.build("--secret id=k,src=key", DOCKER), ["12"])
+        self.assertEqual((self.log.count("****"), self.log.count("s3cr3t")), (2, 0), self.log)
+        self.until(lambda: call(["grep", "-rqs", "s3cr3t", WORK / "data", WORK / "daemon.log"])[0] == 1)
+
+    def test_ssh_reaches_the_clients_agent(self) -> None:
+        tool = ["/usr/bin/ssh-add", *re.findall(r"/\S+", must(["ldd", "/usr/bin/ssh-add"]))]
+        must(["cp", "-L", "--parents", *tool, self.dir])
+        must(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "mine", "-f", self.dir / "key"])
+        self.start(["ssh-agent", "-D", "-a", "agent"])
+        self.until(lambda: call(["ssh-add", "key"], self.dir, {"SSH_AUTH_SOCK": "agent"})[0] == 0)
+        self.write("FROM busybox\nCOPY --parents lib* usr /\nRUN --mount=type=ssh ssh-add -l >out")
+        for client in (DOCKER, SHOAL):
+            self.assertIn("mine", self.build("--no-cache --ssh default=agent", client))
+
+    def test_networks_limits_and_entitlements(self) -> None:
+        port = self.serve().rsplit(":", 1)[1]
+        device = {"name": "one", "containerEdits": {"env": ["CARD=given"]}}
+        write(WORK, {"cdi/a.json": json.dumps({"cdiVersion": "0.6.0", "kind": "a.test/card", "devices": [device]})})
+        self.write(f"FROM busybox\nRUN wget -qO- http://{HOST}:{port}/f >out && ulimit -n >>out\n"
+                   "RUN grep -c outer /etc/hosts >>out && grep -c size=2048k /proc/mounts >>out\n"
+                   f"RUN --network=host wget -qO- http://127.0.0.1:{port}/f >>out\n"
+                   "RUN --security=insecure mount -t tmpfs none /tmp\nRUN ! mount -t tmpfs none /tmp\n"
+                   "RUN --device=a.test/card=one echo $CARD >>out", f="served\n")
+        options = "--allow network.host --allow security.insecure --ulimit nofile=77 --shm-size 2m " \
+                  "--add-host outer:host-gateway"
+        self.refused(f"build {options} .", "--allow device=a.test/card=one")
+        self.assertEqual(self.build(options + " --allow device", DOCKER), "served 77 1 1 served given".split())
+
+    def test_a_client_that_goes_away_ends_its_build(self) -> None:
+        self.write("FROM busybox\nRUN sleep 987654")
+        for client in (SHOAL, OLD_DOCKER):
+            process = self.start([*client, "build", "."])
+            self.until(lambda: "sleep 987654" in must(["busybox", "ps"]))
+            self.assertEqual(self.shoal("ps -q"), "")
+            process.kill()
+            self.until(lambda: "sleep 987654" not in must(["busybox", "ps"]))
+            self.until(lambda: "build-" not in self.shoal("network inspect bridge"))
+            self.until(lambda: not list((WORK / "data/containers").glob("build-*")))
+
+
+class Sources(Scenario):
+    def pack(self, *names: str) -> bytes:
+        must(["tar", "czf", "all.tgz", "--owner=5", *names], cwd=self.dir)
+        return (self.dir / "all.tgz").read_bytes()
+
+    def test_urls(self) -> None:
+        url = self.serve()
+        self.write("", a="one\n", private="two\n")
+        digest = hashlib.sha256(self.pack("a")).hexdigest()
+        self.write(f"FROM busybox\nARG SUM\nADD --checksum=sha256:$SUM --unpack {url}/all.tgz /u\n"
+                   f"ADD {url}/private /d/\nRUN (cat u/a d/private && stat -c %a d/private) >out", token="t0ken")
+        login = f"--secret id=HTTP_AUTH_TOKEN_{HOST},src=token"
+        self.refused(f"build --build-arg SUM={digest} .", "401", SHOAL)
+        self.refused(f"build {login} --build-arg SUM={'0' * 64} .", "digest mismatch", SHOAL)
+        for text in ("two", "three"):
+            write(self.dir, {"private": text + "\n"})
+            self.assertEqual(self.build(f"{login} --build-arg SUM={digest}"), ["one", text, "600"])
+
+    def test_git(self) -> None:
+        url = self.serve() + "/repo/.git"
+        write(self.dir / "repo", {"app/Dockerfile": "FROM busybox\nCOPY out /", "app/out": "tagged"})
+        git = "git -c user.name=test -c user.email=test@test.invalid"
+        must(["sh", "-ec", f"git init -q; git add .; {git} commit -qm 1; git tag v1; echo newest >app/out;"
+                           f"{git} commit -qam 2; git update-server-info"], cwd=self.dir / "repo")
+        self.docker(f"build -t built {url}#v1:app")
+        self.assertEqual(self.out(), ["tagged"])
+        self.write(f"FROM busybox\nADD --keep-git-dir {url} /r\nRUN cat r/app/out r/.git/HEAD >out; {RANDOM} >>out")
+        first = self.build()
+        self.assertEqual(first[:2], ["newest", must(["git", "rev-parse", "HEAD"], cwd=self.dir / "repo").strip()])
+        self.assertEqual(self.build(), first)
+        self.write(f"FROM busybox\nADD --checksum={first[1]} {url}#v1 /r")
+        self.refused("build .", "expected checksum", SHOAL)
+
+    def test_contexts_in_one_piece(self) -> None:
+        self.write("FROM busybox\nARG A\nCOPY f /\nRUN echo $A $(stat -c %u f) >out", f="")
+        archive, url = self.pack("Dockerfile", "f"), self.serve() + "/all.tgz"
+        for number, (client, context) in enumerate([(DOCKER, "-"), (DOCKER, url), (SHOAL, "-")]):
+            self.docker(f"build -t built --build-arg A={number} {context}", client, stdin=archive)
+            self.assertEqual(self.out(), [str(number), "0"])
+        self.docker("build -t built -", stdin=b"FROM busybox\nRUN echo alone >out")
+        self.assertEqual(self.out(), ["alone"])
+
+    def test_a_dockerfile_in_utf_16(self) -> None:
+        (self.dir / "Dockerfile").write_text("FROM busybox\r\nRUN echo grün \\\r\n >out\r\n", "utf-16")
+        self.assertEqual(self.build(), ["grün"])
+
+    def test_a_policy_decides(self) -> None:
+        policy = 'package docker\ndefault allow := false\nallow if input.local\n' \
+                 'allow if input.image.repo == "{}"\ndecision := {{"allow": allow}}'
+        self.write("FROM busybox\nRUN echo allowed >out", **{"Dockerfile.rego": policy.format("other")})
+        self.refused("build .", "not allowed by policy")
+        write(self.dir, {"Dockerfile.rego": policy.format("busybox")})
+        self.assertEqual(self.build(client=DOCKER), ["allowed"])
+
+
+class Clients(Scenario):
+    def test_bake_and_compose_build_targets_on_targets(self) -> None:
+        targets = {"base": {"context": "base"}, "app": {"contexts": {"base": "target:base"}, "tags": ["baked"]}}
+        services = {"base": {"build": "base"},
+                    "app": {"image": "composed", "build": {"additional_contexts": {"base": "service:base"}}}}
+        self.write("FROM base\nRUN echo $A >>out", **{
+            "base/Dockerfile": "FROM busybox\nENV A=inherited\nCOPY out /", "base/out": "copied\n",
+            "bake.json": json.dumps({"target": targets}), "compose.yaml": json.dumps({"services": services})})
+        self.docker("buildx bake -f bake.json app")
+        self.docker("compose -p two build")
+        self.assertEqual(self.out("baked") + self.out("composed"), ["copied", "inherited"] * 2)
+
+    def test_outputs(self) -> None:
+        self.write("FROM busybox AS one\nRUN mkdir -p o/d && seq 200000 >o/d/f && ln o/d/f o/h && ln -s d/f o/s\n"
+                   "FROM scratch\nCOPY --from=one o /")
+        for name, client in (("theirs", DOCKER), ("ours", SHOAL)):
+            self.docker(f"build -o {name} -o type=tar,dest={name}.tar .", client)
+            self.assertTrue((self.dir / name / "s").samefile(self.dir / name / "h"))
+            self.assertEqual(len((self.dir / name / "h").read_text().split()), 200000)
+            with tarfile.open(self.dir / f"{name}.tar") as archive:
+                self.assertEqual(archive.getnames(), ["d", "d/f", "h", "s"])
+        for option in ("--cache-to type=local,dest=c", "--platform linux/amd64,linux/arm64"):
+            self.refused(f"build {option} .", option.split()[0], SHOAL)
+
+    def test_calls_build_nothing(self) -> None:
+        self.write("# app is the server\nFROM busybox as app\n# PORT to listen on\nARG PORT=80\n"
+                   "RUN --mount=type=secret,id=k false")
+        self.refused("build --check .", "WARNING: FromAsCasing")
+        self.assertRegex(self.docker("build --call targets ."), r"app \(default\) +is the server")
+        self.assertRegex(self.docker("build --call outline ."), r"PORT +80 +to listen on\s+SECRET +REQUIRED\s+k")
+
+    def test_the_old_builder_and_the_old_client(self) -> None:
+        self.write("FROM busybox\nARG A\nCOPY . /c\nRUN echo $A $(ls -A c) | tee out", f="",
+                   **{".dockerignore": "Dockerfile\n.*"})
+        old = {"DOCKER_BUILDKIT": "0"}
+        log = self.docker("build -t built --build-arg A=old .", env=old)
+        self.assertRegex(log, r"Step 4/4 : RUN .*\nold f\nSuccessfully built \w{12}\nSuccessfully tagged built:latest")
+        self.assertEqual(self.docker("build --build-arg A=old .", env=old).count("Using cache"), 2)
+        self.assertEqual(self.build("--build-arg A=older", OLD_DOCKER), ["older", "f"])
+        self.write("FROM busybox\nRUN exit 3")
+        self.refused("build .", "exit code: 3", env=old)
+
+
+unittest.main()
