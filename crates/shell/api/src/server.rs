@@ -402,17 +402,8 @@ const IN_CLUSTER: &[&str] =
     &["/swarm", "/nodes", "/services", "/tasks", "/secrets", "/configs", "/shoal"];
 
 /// Roots that docker has and of which this version does not answer all.
-const ABSENT: &[&str] = &[
-    "/build",
-    "/configs",
-    "/containers",
-    "/exec",
-    "/grpc",
-    "/images",
-    "/plugins",
-    "/secrets",
-    "/session",
-];
+const ABSENT: &[&str] =
+    &["/build", "/configs", "/containers", "/exec", "/images", "/plugins", "/secrets"];
 
 #[cfg(test)]
 mod tests {

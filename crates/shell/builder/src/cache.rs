@@ -150,7 +150,7 @@ impl Cache {
     pub async fn keep(self: Arc<Self>) {
         loop {
             Arc::clone(&self).tidy().await;
-            self.due.notified().await;
+            let _ = tokio::time::timeout(UPKEEP_PERIOD, self.due.notified()).await;
             tokio::time::sleep(UPKEEP_DELAY).await;
         }
     }
@@ -255,3 +255,5 @@ const PRUNED_KEY: &str = "pruned";
 const DESCRIPTION_CHARS_MAX: usize = 500;
 /// Lets a build export, and the next one begin, before the disk is synced.
 const UPKEEP_DELAY: Duration = Duration::from_secs(2);
+/// The result of a build holds its layers for a while after the upkeep that follows it.
+const UPKEEP_PERIOD: Duration = Duration::from_secs(300);

@@ -191,7 +191,7 @@ impl<'a> Build<'a> {
         ))
     }
 
-    async fn remote_context(self, url: &str) -> Result<Tree> {
+    pub(crate) async fn remote_context(self, url: &str) -> Result<Tree> {
         let tree = self.fetch(url, CONTEXT).await?;
         if GitSource::parse(url)?.is_some() { Ok(tree) } else { self.unpack(tree).await }
     }

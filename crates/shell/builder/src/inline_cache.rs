@@ -82,10 +82,11 @@ impl Build<'_> {
                 .await
                 .map_err(Failure::new)?;
             let stack = Stack { snapshot, stamps: stamps[..count].to_vec() };
-            for key in [&stamp.recipe, &stamp.content]
-                .into_iter()
-                .filter(|key| self.cache().find(key).is_none())
-            {
+            // Unasked, an image speaks only for steps of this build.
+            let is_taken = |key: &&String| {
+                (built.is_none() || wanted.contains(key)) && self.cache().find(key).is_none()
+            };
+            for key in [&stamp.recipe, &stamp.content].into_iter().filter(is_taken) {
                 self.cache().store(key, &stack, &format!("imported from {}", request.reference));
             }
         }

@@ -108,9 +108,13 @@ impl Backend for Builder {
         &'a self,
         job: &'a Job,
         url: &'a str,
-        name: &'a str,
+        name: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Arc<dyn Artifact>>> {
-        let fetched = Build { builder: self, job }.fetch(url, name);
+        let build = Build { builder: self, job };
+        let fetched = match name {
+            Some(name) => build.fetch(url, name).boxed(),
+            None => build.remote_context(url).boxed(),
+        };
         fetched.map(|tree| Ok(Arc::new(artifact::Outcome::Files(tree?)) as _)).boxed()
     }
 

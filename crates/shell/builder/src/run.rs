@@ -49,6 +49,12 @@ impl Solver<'_> {
         if !run.insecure {
             self.networks.give_back(network);
         }
+        let command = run.args.join(" ");
+        let exit = if let Ok(StepEnd::Failed { code, .. }) = &end {
+            Some((command.clone(), *code))
+        } else {
+            None
+        };
         let reason = match end {
             Ok(StepEnd::Done(snapshot)) => return Ok(snapshot),
             Ok(StepEnd::Failed { code, is_out_of_memory: true }) => {
@@ -62,8 +68,8 @@ impl Solver<'_> {
             Err(RuntimeError::Invalid { field: "user", problem }) => problem,
             Err(other) => other.to_string(),
         };
-        Err(Failure::new(reason)
-            .during(&format!("process {:?} did not complete successfully", run.args.join(" "))))
+        let message = format!("process {command:?} did not complete successfully: {reason}");
+        Err(Failure { message, place: None, exit })
     }
 
     async fn spec(&self, run: &Run) -> ContainerSpec {

@@ -58,12 +58,13 @@ pub trait Backend: Send + Sync {
 
     fn solve<'a>(&'a self, job: &'a Job) -> Answer<'a, Arc<dyn Artifact>>;
 
-    /// Fetches a remote source for a client that wants to read it; a download gets `name`.
+    /// Fetches a remote source for a client that wants to read it. A download gets `name`; without one
+    /// it is unpacked as a context.
     fn fetch<'a>(
         &'a self,
         job: &'a Job,
         url: &'a str,
-        name: &'a str,
+        name: Option<&'a str>,
     ) -> Answer<'a, Arc<dyn Artifact>>;
 
     /// Runs the job's exporters, and returns their response.

@@ -20,11 +20,13 @@ use crate::proto::{Any, RpcStatus};
 pub struct Failure {
     pub message: String,
     pub place: Option<(Arc<Source>, Lines)>,
+    /// Command and exit code of a RUN step, which the old builder reports in its own words.
+    pub exit: Option<(String, i32)>,
 }
 
 impl Failure {
     pub fn new(message: impl fmt::Display) -> Self {
-        Self { message: message.to_string(), place: None }
+        Self { message: message.to_string(), ..Self::default() }
     }
 
     #[must_use]
@@ -60,7 +62,7 @@ impl From<std::io::Error> for Failure {
 }
 
 impl From<Failure> for Status {
-    fn from(Failure { message, place }: Failure) -> Self {
+    fn from(Failure { message, place, .. }: Failure) -> Self {
         let detail = |(source, lines): (Arc<Source>, Lines)| {
             let mut value = location(lines);
             value["info"] = source.info();
@@ -84,7 +86,7 @@ impl From<RpcStatus> for Status {
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
-        Self { message: status.message().to_owned(), place: place_in(status.details()) }
+        Self { place: place_in(status.details()), ..Self::new(status.message()) }
     }
 }
 

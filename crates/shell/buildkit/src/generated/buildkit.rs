@@ -401,6 +401,23 @@ pub struct Op {
     pub inputs: ::prost::alloc::vec::Vec<OpInput>,
     #[prost(message, optional, tag = "3")]
     pub source: ::core::option::Option<SourceOp>,
+    #[prost(message, optional, tag = "4")]
+    pub file: ::core::option::Option<FileOp>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct FileOp {
+    #[prost(message, repeated, tag = "2")]
+    pub actions: ::prost::alloc::vec::Vec<FileAction>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FileAction {
+    #[prost(message, optional, tag = "4")]
+    pub copy: ::core::option::Option<FileCopy>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FileCopy {
+    #[prost(bool, tag = "8")]
+    pub unpack: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OpInput {

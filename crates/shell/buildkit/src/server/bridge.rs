@@ -68,11 +68,13 @@ impl Server {
         let job = Job { attrs: request.frontend_opt, ..self.job(build).await? };
         let artifact = match request.definition {
             Some(definition) => {
-                let source = only_source(&definition)?;
+                let (source, unpacks) = only_source(&definition)?;
                 let name = source.attrs.get("http.filename").map_or("download", String::as_str);
                 match self.input(&source)? {
                     Input::Artifact(known) => known,
-                    Input::Remote(url) => self.0.backend.fetch(&job, &url, name).await?,
+                    Input::Remote(url) => {
+                        self.0.backend.fetch(&job, &url, (!unpacks).then_some(name)).await?
+                    }
                 }
             }
             None => self.run_frontend(job, &request.frontend, request.frontend_inputs).await?,
@@ -100,7 +102,7 @@ impl Server {
             other => return Err(not_a_dockerfile(&format!("the frontend {other:?}"))),
         }
         for (name, definition) in inputs {
-            job.inputs.insert(name, self.input(&only_source(&definition)?)?);
+            job.inputs.insert(name, self.input(&only_source(&definition)?.0)?);
         }
         self.0.backend.solve(&job).await
     }
@@ -178,19 +180,26 @@ fn read_dir(path: &Path, pattern: &str) -> io::Result<Vec<Stat>> {
     Ok(all)
 }
 
-/// A definition has its operations, and a last one that points at the result.
-fn only_source(definition: &Definition) -> Result<SourceOp, Failure> {
-    let source = match &definition.ops[..] {
-        [only, _] => Op::decode(only.clone()).ok().and_then(|op| op.source),
-        _ => None,
-    };
-    source.ok_or_else(|| not_a_dockerfile("LLB"))
+/// The one source of a definition, with `true` if an operation unpacks it, as buildx does with a
+/// context. The last operation only points at the result.
+fn only_source(definition: &Definition) -> Result<(SourceOp, bool), Failure> {
+    let ops: Result<Vec<Op>, _> = definition.ops.iter().cloned().map(Op::decode).collect();
+    let unpack = [proto::FileAction { copy: Some(proto::FileCopy { unpack: true }) }];
+    match &ops.unwrap_or_default()[..] {
+        [Op { source: Some(source), .. }, _] => Ok((source.clone(), false)),
+        [Op { source: Some(source), .. }, Op { file: Some(file), .. }, _]
+            if file.actions == unpack =>
+        {
+            Ok((source.clone(), true))
+        }
+        _ => Err(not_a_dockerfile("LLB")),
+    }
 }
 
 fn definition_of(id: &str) -> Definition {
     let source = SourceOp { identifier: format!("{RESULT_SCHEME}{id}"), attrs: BTreeMap::new() };
-    let first = Op { inputs: Vec::new(), source: Some(source) }.encode_to_vec();
-    let last = Op { inputs: vec![proto::OpInput { digest: digest(&first) }], source: None }
+    let first = Op { source: Some(source), ..Op::default() }.encode_to_vec();
+    let last = Op { inputs: vec![proto::OpInput { digest: digest(&first) }], ..Op::default() }
         .encode_to_vec();
     // Buildx takes a definition without metadata for none.
     let metadata = [&first, &last].map(|op| (digest(op), Empty {})).into();

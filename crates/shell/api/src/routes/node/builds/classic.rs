@@ -59,9 +59,7 @@ pub(crate) async fn build(server: Server, request: ApiRequest) -> Answer {
         job.progress.close();
         match response {
             Ok(response) => last_lines(&response, pace, is_quiet),
-            Err(failure) => vec![
-                json!({ "errorDetail": { "message": failure.message }, "error": failure.message }),
-            ],
+            Err(failure) => vec![error_line(failure, pace)],
         }
     });
     let end = stream::once(async move { task.join_all().await.concat() });
@@ -150,6 +148,10 @@ fn progress_lines(events: Vec<Event>, pace: Pace) -> Vec<Value> {
         return buildkit::encode_events(events).map(trace).collect();
     }
     let line = |event| match event {
+        // Standard error is red.
+        Event::Log(log) if log.stream == 2 => {
+            Some(text(&format!("\x1b[91m{}\x1b[0m", String::from_utf8_lossy(&log.msg))))
+        }
         Event::Log(log) => Some(text(&String::from_utf8_lossy(&log.msg))),
         Event::Vertex(vertex) if vertex.cached => Some(text(" ---> Using cache\n")),
         _ => None,
@@ -172,6 +174,14 @@ fn last_lines(response: &BTreeMap<String, String>, pace: Pace, is_quiet: bool) -
     }
     lines.extend(is_quiet.then(|| text(&format!("{id}\n"))));
     lines
+}
+
+fn error_line(failure: buildkit::Failure, pace: Pace) -> Value {
+    let Some((command, code)) = failure.exit.filter(|_| pace == Pace::InOrder) else {
+        return json!({ "errorDetail": { "message": failure.message }, "error": failure.message });
+    };
+    let message = format!("The command '{command}' returned a non-zero code: {code}");
+    json!({ "errorDetail": { "code": code, "message": message }, "error": message })
 }
 
 fn text(text: &str) -> Value {
