@@ -5,6 +5,7 @@
 //! switched off to be faster.
 
 pub mod api;
+pub mod build;
 mod checks;
 pub mod containers;
 pub mod create;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use bench::raft::Commits;
 use bench::{
-    Figure, api, containers, create, dns, etcd, network, pull, raft, reach, run, scheduler,
+    Figure, api, build, containers, create, dns, etcd, network, pull, raft, reach, run, scheduler,
     takeover, tunnel,
 };
 use clap::Parser;
@@ -27,7 +27,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 #[derive(Parser)]
 struct Args {
     /// Which ones: containers, pull, scheduler, raft, failover, create, takeover, network, dns,
-    /// reach, tunnel, api, run; all without a name
+    /// reach, tunnel, api, run, build; all without a name
     names: Vec<String>,
     /// Seconds of each measurement of the log
     #[arg(long, default_value_t = 5)]
@@ -79,6 +79,7 @@ const BENCHMARKS: [&str; 13] = [
     "tunnel",
     "api",
     "run",
+    "build",
 ];
 
 fn main() -> Result<()> {
@@ -139,6 +140,9 @@ fn main() -> Result<()> {
     }
     if wanted("api") {
         show(runtime.block_on(api::measure(args.rounds))?)?;
+    }
+    if wanted("build") {
+        show(build::measure(args.rounds)?)?;
     }
     if wanted("run") {
         show(run::measure(args.rounds, args.trials)?)?;

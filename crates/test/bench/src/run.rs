@@ -4,7 +4,7 @@
 //! Invariant: the engines take turns in each round. CPU time is the whole machine's, so that
 //! daemons, shims and the kernel's workers count.
 
-mod engine;
+pub(crate) mod engine;
 mod sandbox;
 
 use std::time::{Duration, Instant};
@@ -26,10 +26,10 @@ type Cost = [f64; 2];
 /// When our side cannot be measured; a peer that cannot be is left out with its reason.
 pub fn measure(rounds: usize, trials: usize) -> Result<Vec<Figure>> {
     ensure!(rounds > 0 && trials > 0, "--rounds and --trials must be at least 1");
-    let lab = Lab::new(Kind::ALL.len())?;
+    let lab = Lab::new(Kind::RUNNERS.len())?;
     let archive = make_archive(lab.folder())?;
     let mut engines = Vec::new();
-    for (kind, host) in Kind::ALL.into_iter().zip(lab.hosts()) {
+    for (kind, host) in Kind::RUNNERS.into_iter().zip(lab.hosts()) {
         match Engine::start(kind, host, &archive) {
             Ok(engine) => engines.push((engine, Vec::new())),
             Err(error) if kind == Kind::Shoal => return Err(error),

@@ -20,28 +20,30 @@ use crate::create::until;
 use crate::docker::{add_private_paths, cgroup_parent, installed};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     Shoal,
     Docker,
     Podman,
     Runc,
+    Buildah,
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 4] = [Self::Shoal, Self::Docker, Self::Podman, Self::Runc];
+    pub(crate) const RUNNERS: [Self; 4] = [Self::Shoal, Self::Docker, Self::Podman, Self::Runc];
 
-    pub(super) const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Shoal => "shoal",
             Self::Docker => "dockerd",
             Self::Podman => "podman",
             Self::Runc => "runc",
+            Self::Buildah => "buildah",
         }
     }
 }
 
-pub(super) struct Engine {
-    pub(super) kind: Kind,
+pub(crate) struct Engine {
+    pub(crate) kind: Kind,
     program: PathBuf,
     folder: PathBuf,
     daemon: Option<Child>,
@@ -50,7 +52,7 @@ pub(super) struct Engine {
 
 impl Engine {
     /// Returns once it has the image and has run a first container.
-    pub(super) fn start(kind: Kind, host: &Host, archive: &Path) -> Result<Self> {
+    pub(crate) fn start(kind: Kind, host: &Host, archive: &Path) -> Result<Self> {
         let program = match kind {
             Kind::Shoal => program("shoal", "SHOAL_BIN", false)?.canonicalize()?,
             _ => installed(kind.name()).context("it is not installed")?,
@@ -61,21 +63,27 @@ impl Engine {
         engine.start_daemon()?;
         if kind == Kind::Runc {
             engine.make_bundles(&archive.with_file_name("fs"))?;
+        } else if kind == Kind::Buildah {
+            engine.output(
+                engine.client().arg("pull").arg(format!("docker-archive:{}", archive.display())),
+            )?;
         } else {
             engine.output(engine.client().args(["image", "load", "-q", "-i"]).arg(archive))?;
         }
-        engine.run_true()?;
+        if kind != Kind::Buildah {
+            engine.run_true()?;
+        }
         let version = engine.output(engine.sandbox.command(&engine.program).arg("--version"))?;
-        println!("run: {}", version.lines().next().unwrap_or_default());
+        println!("engine: {}", version.lines().next().unwrap_or_default());
         Ok(engine)
     }
 
-    fn socket(&self) -> PathBuf {
+    pub(crate) fn socket(&self) -> PathBuf {
         self.folder.join(if self.kind == Kind::Shoal { "run/shoal.sock" } else { "docker.sock" })
     }
 
     /// Waits until its socket takes connections.
-    pub(super) fn start_daemon(&mut self) -> Result<()> {
+    pub(crate) fn start_daemon(&mut self) -> Result<()> {
         let mut command = self.sandbox.command(&self.program);
         match self.kind {
             Kind::Shoal => {
@@ -88,7 +96,7 @@ impl Engine {
                 // Without it containers end with the daemon.
                 command.arg("--live-restore");
             }
-            Kind::Podman | Kind::Runc => return Ok(()),
+            Kind::Podman | Kind::Runc | Kind::Buildah => return Ok(()),
         }
         let mut daemon = self.logged(&mut command)?.spawn()?;
         let listens = until("the daemon's socket", || {
@@ -100,7 +108,7 @@ impl Engine {
     }
 
     /// Returns `false` for an engine that has no daemon.
-    pub(super) fn stop_daemon(&mut self) -> Result<bool> {
+    pub(crate) fn stop_daemon(&mut self) -> Result<bool> {
         let Some(mut daemon) = self.daemon.take() else { return Ok(false) };
         if daemon.try_wait()?.is_none() {
             kill(Pid::from_raw(daemon.id().try_into()?), Signal::SIGTERM)?;
@@ -112,14 +120,14 @@ impl Engine {
         let mut command = match self.kind {
             Kind::Shoal => Command::new(&self.program),
             Kind::Docker => Command::new("docker"),
-            Kind::Podman | Kind::Runc => self.sandbox.command(&self.program),
+            Kind::Podman | Kind::Runc | Kind::Buildah => self.sandbox.command(&self.program),
         };
         match self.kind {
             Kind::Shoal | Kind::Docker => {
                 command.env("DOCKER_CONFIG", &self.folder).env_remove("DOCKER_CONTEXT");
                 command.arg("-H").arg(format!("unix://{}", self.socket().display()));
             }
-            Kind::Podman => {
+            Kind::Podman | Kind::Buildah => {
                 command.env("CONTAINERS_CONF_OVERRIDE", self.folder.join("containers.conf"));
                 command.env_remove("CONTAINER_HOST").env_remove("CONTAINER_CONNECTION");
                 command.arg("--root").arg(self.folder.join("data"));
@@ -162,11 +170,27 @@ impl Engine {
         command
     }
 
-    pub(super) fn run_true(&self) -> Result<()> {
+    pub(crate) fn run_true(&self) -> Result<()> {
         self.output(&mut self.run("--rm", 0, TRUE)).map(drop)
     }
 
-    pub(super) fn run_at_once(&self, count: usize) -> Result<()> {
+    pub(crate) fn build(&self, context: &Path) -> Result<()> {
+        let mut command = self.client();
+        command.env("DOCKER_BUILDKIT", "1").args(["build", "-q", "-t", "built"]);
+        if self.kind == Kind::Buildah {
+            // Its package has no helper for networks.
+            command.args([
+                "--layers",
+                "--pull=never",
+                "--network=host",
+                "--cgroup-parent",
+                &cgroup_parent(),
+            ]);
+        }
+        self.output(command.arg(context)).map(drop)
+    }
+
+    pub(crate) fn run_at_once(&self, count: usize) -> Result<()> {
         let spawn = |number| Ok(self.logged(&mut self.run("-d", number, SLEEP))?.spawn()?);
         let mut failed = 0;
         for mut client in (0..count).map(spawn).collect::<Result<Vec<Child>>>()? {
@@ -176,16 +200,17 @@ impl Engine {
         Ok(())
     }
 
-    pub(super) fn running(&self) -> Result<Vec<String>> {
+    pub(crate) fn running(&self) -> Result<Vec<String>> {
         let list = if self.kind == Kind::Runc { "list" } else { "ps" };
         Ok(self.output(self.client().args([list, "-q"]))?.lines().map(str::to_owned).collect())
     }
 
-    pub(super) fn remove_all(&self) -> Result<()> {
+    pub(crate) fn remove_all(&self) -> Result<()> {
         let (words, at_once): (&[&str], _) = match self.kind {
             Kind::Shoal | Kind::Docker => (&["rm", "-f"], usize::MAX),
             Kind::Podman => (&["rm", "-f", "-t", "0"], usize::MAX),
             Kind::Runc => (&["delete", "-f"], 1),
+            Kind::Buildah => (&["rm"], usize::MAX),
         };
         let remove = |ids| self.output(self.client().args(words).args(ids)).map(drop);
         self.running()?.chunks(at_once).try_for_each(remove)

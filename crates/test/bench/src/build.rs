@@ -1,0 +1,177 @@
+//! Builds by the command line, beside dockerd with BuildKit and buildah.
+//!
+//! Owns: the cases. Does not know: how an engine is set up.
+//! Invariant: times of the server alone are read off the stamps in its progress.
+
+use std::fs;
+use std::io::Read;
+use std::path::Path;
+use std::time::Instant;
+
+use anyhow::{Context, Result, ensure};
+use buildkit::Event;
+use buildkit::proto::{Exporter, Timestamp};
+use integration::{IMAGE as WHOAMI, LONG, Lab, joined};
+
+use crate::containers::{BUSYBOX, IMAGE, make_archive};
+use crate::figure::{Figure, median};
+use crate::run::engine::{Engine, Kind};
+
+/// Medians of `rounds`, a row for each peer.
+///
+/// # Errors
+/// When our side cannot be measured; a peer that cannot be is left out with its reason.
+pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
+    ensure!(rounds > 0, "--rounds must be at least 1");
+    let lab = Lab::new(KINDS.len())?;
+    let (archive, mut sides, mut figures) = (make_archive(lab.folder())?, Vec::new(), Vec::new());
+    let figure =
+        |name: &str, unit, ours, peer| Figure { name: name.into(), unit, ours, peer, rounds };
+    for (kind, host) in KINDS.into_iter().zip(lab.hosts()) {
+        let measured = Engine::start(kind, host, &archive).and_then(|engine| {
+            if kind == Kind::Shoal {
+                let own = medians(rounds, host.folder(), |dir| server_round(&engine, dir))?;
+                figures.extend(
+                    OF_SERVER
+                        .iter()
+                        .zip(own)
+                        .map(|((name, unit), ours)| figure(name, *unit, ours, None)),
+                );
+            }
+            medians(rounds, host.folder(), |dir| round(&engine, dir))
+        });
+        match measured {
+            Ok(values) => sides.push((kind.name(), values)),
+            Err(error) if kind == Kind::Shoal => return Err(error),
+            Err(reason) => println!("build: no {}: {reason:#}", kind.name()),
+        }
+    }
+    for (at, name) in CASES.iter().enumerate() {
+        let mut peers = sides[1..].iter().map(|(peer, values)| (values[at], *peer));
+        let rows = [peers.next()].into_iter().chain(peers.map(Some));
+        figures.extend(rows.map(|peer| figure(name, "ms", sides[0].1[at], peer)));
+    }
+    drop(lab);
+    figures.push(Figure {
+        rounds: 1,
+        ..figure("300 MB on six nodes, sent by the builder", "MB", spread()?, None)
+    });
+    Ok(figures)
+}
+
+/// Each round gets a context that no engine has seen.
+fn medians<const N: usize>(
+    rounds: usize,
+    folder: &Path,
+    round: impl Fn(&Path) -> Result<[f64; N]>,
+) -> Result<[f64; N]> {
+    let mut all = Vec::new();
+    for _ in 0..rounds {
+        let id = buildkit::random_id();
+        let dir = folder.join(&id);
+        ["steps", "files"].iter().try_for_each(|name| fs::create_dir_all(dir.join(name)))?;
+        let steps = format!("RUN [\"{BUSYBOX}\", \"true\", \"{id}\"]\n").repeat(STEPS);
+        fs::write(dir.join("steps/Dockerfile"), format!("FROM {IMAGE}\n{steps}"))?;
+        fs::write(dir.join("files/Dockerfile"), "FROM scratch\nCOPY . /")?;
+        (0..FILES)
+            .try_for_each(|at| fs::write(dir.join(format!("files/{at}")), format!("{id:1000}")))?;
+        // Else the first build would sync these files for us.
+        nix::unistd::syncfs(fs::File::open(&dir)?)?;
+        all.push(round(&dir)?);
+    }
+    Ok(std::array::from_fn(|at| median(&Vec::from_iter(all.iter().map(|values| values[at])))))
+}
+
+fn round(engine: &Engine, dir: &Path) -> Result<[f64; 4]> {
+    let timed = |name: &str| {
+        let begun = Instant::now();
+        engine.build(&dir.join(name)).map(|()| begun.elapsed().as_secs_f64() * 1e3)
+    };
+    let (step, cached, first) = (timed("steps")? / STEPS as f64, timed("steps")?, timed("files")?);
+    fs::write(dir.join("files/0"), "changed")?;
+    Ok([step, cached, first, timed("files")?])
+}
+
+fn server_round(engine: &Engine, dir: &Path) -> Result<[f64; 5]> {
+    let runtime = tokio::runtime::Runtime::new()?;
+    let build = |name: &str| runtime.block_on(events(&engine.socket(), &dir.join(name)));
+    let (_, cached, first) = (build("steps")?, build("steps")?, build("files")?);
+    fs::write(dir.join("files/0"), "changed")?;
+    let (second, transfer) = (build("files")?, "load build context");
+    let sent_kb = |events: &[Event]| {
+        let bytes =
+            |event: &Event| if let Event::Status(status) = event { status.current } else { 0 };
+        events.iter().map(bytes).max().unwrap_or(0) as f64 / 1e3
+    };
+    Ok([
+        span_ms(&cached, "")?,
+        span_ms(&first, transfer)?,
+        span_ms(&second, transfer)?,
+        sent_kb(&first),
+        sent_kb(&second),
+    ])
+}
+
+async fn events(socket: &Path, dir: &Path) -> Result<Vec<Event>> {
+    let mut line = engine::Line::open(tokio::net::UnixStream::connect(socket).await?).await?;
+    let taken = line.take_over(http::Request::post("/grpc").body(engine::Body::default())?).await;
+    let (_, stream) = taken.ok().and_then(Result::ok).context("/grpc is refused")?;
+    let options = buildkit::client::Options {
+        directories: ["context", "dockerfile"].map(|name| (name.to_owned(), dir.to_owned())).into(),
+        exporters: vec![Exporter {
+            kind: "moby".into(),
+            attrs: [("name".into(), "built".into())].into(),
+        }],
+        ..<_>::default()
+    };
+    let mut all = Vec::new();
+    buildkit::client::build(Box::new(stream), options, &mut |event| all.push(event)).await?;
+    Ok(all)
+}
+
+/// From the first start to the last end of the steps with `words` in their name.
+fn span_ms(events: &[Event], words: &str) -> Result<f64> {
+    let stamps = events.iter().flat_map(|event| match event {
+        Event::Vertex(vertex) if vertex.name.contains(words) => [vertex.started, vertex.completed],
+        _ => [None, None],
+    });
+    let stamps = stamps.flatten().map(Timestamp::ns);
+    let (first, last) = stamps.clone().min().zip(stamps.max()).context("no such step")?;
+    Ok((last - first) as f64 / 1e6)
+}
+
+/// Megabytes that leave the building node until the image runs on six.
+fn spread() -> Result<f64> {
+    let lab = joined(1, 5)?;
+    let (builder, dir) = (lab.host(1), lab.folder().join("context"));
+    fs::create_dir(&dir)?;
+    fs::write(dir.join("Dockerfile"), format!("FROM {WHOAMI}\nCOPY noise /"))?;
+    std::io::copy(
+        &mut fs::File::open("/dev/urandom")?.take(300_000_000),
+        &mut fs::File::create(dir.join("noise"))?,
+    )?;
+    builder.shoal(&["build", "-q", "-t", "large", &dir.to_string_lossy()])?.ok()?;
+    builder
+        .shoal(&["service", "create", "-d", "--name", "large", "--mode", "global", "large"])?
+        .ok()?;
+    builder.wait_for_running("large", 6, LONG)?;
+    let links = builder.inside("ip", &["-j", "-s", "link", "show", "eth0"])?.json()?;
+    Ok(links[0]["stats64"]["tx"]["bytes"].as_f64().context("no counter")? / 1e6)
+}
+
+const KINDS: [Kind; 3] = [Kind::Shoal, Kind::Docker, Kind::Buildah];
+const STEPS: usize = 20;
+const FILES: usize = 10_000;
+const CASES: [&str; 4] = [
+    "20 times RUN true, a step",
+    "the same, all cached",
+    "COPY of 10,000 files",
+    "the same, one changed",
+];
+const OF_SERVER: [(&str, &str); 5] = [
+    ("all cached, the server alone", "ms"),
+    ("10,000 files, first transfer", "ms"),
+    ("10,000 files, one changed", "ms"),
+    ("10,000 files, first transfer, size", "kB"),
+    ("10,000 files, one changed, size", "kB"),
+];
