@@ -35,7 +35,7 @@ def setting(rng: random.Random) -> str:
         f"ENV {name}={word()}{gap}F={word()}", f"env {name} {word()} {word()}", f"LABEL k{name}={word()}{gap}l={word()}",
         f"EXPOSE {rng.randint(1, 99)}{gap}100-102/udp", f"VOLUME /vol/{name}", f"CMD {command}", f"ENTRYPOINT {command}",
         'SHELL ["/bin/sh", "-ec"]', "STOPSIGNAL SIGINT", "HEALTHCHECK NONE", f"ONBUILD LABEL later={word()}",
-        f"HEALTHCHECK --interval={rng.randint(1, 200)}s --retries=2 CMD {rng.choice(['a b', '[]x'])}",
+        f"HEALTHCHECK --interval={rng.randint(1, 200)}s --retries=2 CMD {rng.choice(['a b', '[ -e x ]'])}",
         f"WORKDIR {rng.choice(['/w', 'sub', '/x/y', '..'])}",
     ])
 
@@ -60,7 +60,7 @@ def dockerfile(rng: random.Random) -> str:
     lines = ["ARG C=global"]
     for stage in range(rng.randint(1, 2)):
         lines += [f"FROM {rng.choice([base, 's0']) if stage else base} AS s{stage}", rng.choice(["ARG C", "ARG C=own"])]
-        lines += [] if stage else ["COPY d a.txt /first/"]
+        lines += [f"COPY d a.txt /{'second' if stage else 'first'}/"]
         for _ in range(rng.randint(2, 6)):
             kind = rng.random()
             lines.append(copy(rng, stage) if kind < 0.25 else run(rng) if kind < 0.5 and can_run else setting(rng))
@@ -79,11 +79,12 @@ def make_context(rng: random.Random, folder: Path) -> None:
 def result(client: list, context: Path, options: list[str]) -> dict:
     code, log = call([*client, "build", "-q", "--network=none", *options, context], env={"DOCKER_BUILDKIT": "1"})
     if code:
-        return {"refused": True}
+        return {"refused": log[-200:]}
     must([*client, "save", "-o", context.parent / "image.tar", log.strip()])
-    image = recorder.describe(recorder.read_image(context.parent / "image.tar"), BASE)
+    document, tree = recorder.read_image(context.parent / "image.tar")
+    image = recorder.describe((document, tree), BASE)
     # BuildKit 0.8 writes empty settings, and counts layers otherwise.
-    config = {key: value for key, value in image["config"].items() if value}
+    config = {key: value for key, value in document["config"].items() if value}
     return {"files": image["files"], "deleted": image["deleted"], "config": config}
 
 
@@ -94,7 +95,7 @@ def compare(peer: list, seed: int) -> str:
         make_context(rng, context)
         options = rng.choice([[], ["--build-arg", "C=given"], ["--label", "l=given"]])
         theirs, ours = result(peer, context, options), result(OLD_DOCKER, context, options)
-        if theirs == ours:
+        if theirs == ours or "refused" in theirs and "refused" in ours:
             return "refused" if "refused" in ours else "built"
         found = [line[:300] for line in recorder.differences(theirs, ours)]
         print(f"seed {seed}", (context / "Dockerfile").read_text(), *found[:5], "", sep="\n", flush=True)

@@ -84,7 +84,7 @@ class Cache(Scenario):
         first, image = self.build(client=DOCKER), self.docker("build -q .")
         write(self.dir, {"a": "1", "b": "2"})
         self.assertEqual(self.build(client=DOCKER), first)
-        self.assertEqual(self.log.count("CACHED"), 3, self.log)
+        self.assertEqual(self.log.count("CACHED"), 4, self.log)
         self.assertIn("writing image " + image.strip(), self.log)
         for change in (lambda path: path.write_text("2"), lambda path: path.chmod(0o755), Path.unlink):
             change(self.dir / "a")
@@ -109,7 +109,7 @@ class Cache(Scenario):
         self.write("FROM busybox\nARG A\nRUN echo $A >a\nCOPY --link out /\nCOPY --link out /", out="linked")
         self.build("--build-arg A=1")
         self.assertEqual(self.build("--build-arg A=2"), ["linked"])
-        self.assertIn("CACHED", self.log)
+        self.assertRegex(self.log, r"COPY --link out /\n#\d+ CACHED")
 
     def test_stages_run_side_by_side_and_equal_steps_once(self) -> None:
         meet = "RUN --mount=type=cache,target=/meet echo x >>meet/{0} && " \
@@ -171,7 +171,7 @@ class Steps(Scenario):
         device = {"name": "one", "containerEdits": {"env": ["CARD=given"]}}
         write(WORK, {"cdi/a.json": json.dumps({"cdiVersion": "0.6.0", "kind": "a.test/card", "devices": [device]})})
         self.write(f"FROM busybox\nRUN wget -qO- http://{HOST}:{port}/f >out && ulimit -n >>out\n"
-                   "RUN grep -c outer /etc/hosts >>out && grep -c size=2048k /proc/mounts >>out\n"
+                   "RUN grep -cw outer /etc/hosts >>out && grep -c size=2048k /proc/mounts >>out\n"
                    f"RUN --network=host wget -qO- http://127.0.0.1:{port}/f >>out\n"
                    "RUN --security=insecure mount -t tmpfs none /tmp\nRUN ! mount -t tmpfs none /tmp\n"
                    "RUN --device=a.test/card=one echo $CARD >>out", f="served\n")
@@ -287,7 +287,7 @@ class Clients(Scenario):
         self.assertEqual(self.docker("build --build-arg A=old .", env=old).count("Using cache"), 2)
         self.assertEqual(self.build("--build-arg A=older", OLD_DOCKER), ["older", "f"])
         self.write("FROM busybox\nRUN exit 3")
-        self.refused("build .", "exit code: 3", env=old)
+        self.refused("build .", "returned a non-zero code: 3", env=old)
 
 
 unittest.main()

@@ -43,14 +43,18 @@ fn load(host: &Host) {
 
 /// Makes an image with one more layer of so many random bytes, and returns its ID.
 fn make(host: &Host, base: &str, name: &str, bytes: u64) -> String {
-    let path = host.folder().join("noise");
+    let dir = host.folder().join("context");
+    std::fs::create_dir_all(&dir).unwrap();
+    let path = dir.join("noise");
     let mut noise = std::fs::File::open("/dev/urandom").unwrap().take(bytes);
     std::io::copy(&mut noise, &mut std::fs::File::create(&path).unwrap()).unwrap();
-    run(host, &format!("create --name draft {base}"));
-    run(host, &format!("cp {} draft:/noise", path.display()));
-    let id = run(host, &format!("commit draft {name}"));
-    run(host, "rm draft");
-    id
+    std::fs::write(dir.join("Dockerfile"), format!("FROM {base}\nCOPY noise /")).unwrap();
+    host.docker(&dir, &["build", "-q", "-t", name, &dir.to_string_lossy()])
+        .unwrap()
+        .ok()
+        .unwrap()
+        .trim()
+        .to_owned()
 }
 
 fn has(host: &Host, image: &str) -> bool {

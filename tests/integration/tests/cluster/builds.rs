@@ -1,0 +1,62 @@
+//! Builds across crashes, limits and nodes. `tests/builds` has those of one daemon.
+
+use integration::{Host, Lab, SHORT, joined, wait_until};
+
+use crate::shared_images::run;
+
+/// Builds `my/app` with one more RUN on a busybox, and returns its ID.
+fn build(host: &Host, command: &str) -> anyhow::Result<String> {
+    let dir = host.folder().join("context");
+    std::fs::create_dir_all(&dir)?;
+    std::fs::copy("/bin/busybox", dir.join("sh"))?;
+    std::fs::write(dir.join("Dockerfile"), format!("FROM scratch\nCOPY sh /bin/\nRUN {command}"))?;
+    Ok(host
+        .shoal(&["build", "-q", "-t", "my/app", &dir.to_string_lossy()])?
+        .ok()?
+        .trim()
+        .to_owned())
+}
+
+const NOISE: &str = "head -c 3000000 /dev/urandom >noise";
+
+#[test]
+fn a_node_takes_the_cache_of_another_until_it_is_pruned() {
+    let lab = joined(1, 1).unwrap();
+    let first = build(lab.host(2), NOISE).unwrap();
+    assert_eq!(build(lab.host(1), NOISE).unwrap(), first);
+    run(lab.host(1), "builder prune -af");
+    assert_ne!(build(lab.host(1), NOISE).unwrap(), first);
+}
+
+#[test]
+fn the_cache_outlives_a_crash_and_keeps_its_limit() {
+    let lab = Lab::new(1).unwrap();
+    let host = lab.host(1);
+    let count = |dir: &str| host.data_dir().join(dir).read_dir().unwrap().count();
+    host.start().unwrap();
+    let first = build(host, NOISE).unwrap();
+    run(host, "image rm my/app");
+    // It removes nothing, and returns when the cache is saved.
+    run(host, "builder prune -f --filter until=1h");
+
+    let is_running = || Ok(host.inside("busybox", &["ps"])?.ok()?.contains("sleep 876543"));
+    std::thread::scope(|scope| {
+        scope.spawn(|| build(host, "sleep 876543").unwrap_err());
+        wait_until("the step", SHORT, is_running).unwrap();
+        host.kill().unwrap();
+    });
+    host.start().unwrap();
+    assert!(!is_running().unwrap());
+    assert_eq!(count("containers"), 0);
+    assert!(!run(host, "network inspect bridge").contains("build-"));
+    assert_eq!(build(host, NOISE).unwrap(), first);
+
+    run(host, "image rm my/app");
+    host.stop().unwrap();
+    let (config, layers) = (host.folder().join("small.toml"), count("layers"));
+    std::fs::write(&config, "build_cache_size = \"4MB\"").unwrap();
+    host.start_with(&["--config", &config.to_string_lossy()]);
+    host.start().unwrap();
+    wait_until("the upper layer to go", SHORT, || Ok(count("layers") == layers - 1)).unwrap();
+    assert_ne!(build(host, NOISE).unwrap(), first);
+}
