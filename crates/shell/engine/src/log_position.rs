@@ -16,10 +16,11 @@ pub struct LogPosition {
 }
 
 impl LogPosition {
-    /// Before the first line that is written from now on.
+    /// For a request of the log's last lines: all of its answer is new, and of later answers
+    /// nothing that is older than it.
     #[must_use]
-    pub fn at(at_ns: u64) -> Self {
-        Self { at_ns, ..Self::default() }
+    pub fn at(asked: u32, at_ns: u64) -> Self {
+        Self { asked, at_ns, ..Self::default() }
     }
 
     /// From when the log is to be asked for again.
@@ -84,7 +85,8 @@ mod tests {
 
     #[test]
     fn nothing_of_the_past_comes_to_whoever_began_with_what_is_new() {
-        let mut place = LogPosition::at(10);
+        assert!(LogPosition::at(1, 10).passes(1, 9), "the last lines were asked for");
+        let mut place = LogPosition::at(0, 10);
         assert!(!place.passes(1, 9) && place.passes(1, 10) && place.passes(1, 10));
     }
 }

@@ -138,7 +138,9 @@ impl Follower {
         self.given.extend(&tasks);
         let now_ns = self.api.clock.now().0.saturating_mul(NANOS_PER_MILLI);
         // Who wants only the end of a log does not want the rest of it after a break.
-        let begins = request.tail.map_or(LogPosition::default(), |_| LogPosition::at(now_ns));
+        let begins = request
+            .tail
+            .map_or(LogPosition::default(), |_| LogPosition::at(self.progress.asked, now_ns));
         let mut by_node: BTreeMap<NodeId, (u64, Vec<TaskId>)> = BTreeMap::new();
         for task in &tasks {
             self.progress.places().entry(*task).or_insert(begins);
