@@ -72,6 +72,7 @@ async fn run(mut config: Config, kept: api::KeptSocket) -> Result<()> {
     let server = api::Server::new(keeper.clone(), builder, remote_exec);
     server.answer_managers();
     let describing = tokio::spawn(Arc::clone(&node).keep_described());
+    let (sampler, sampling) = (server.sampler(), tokio::spawn(server.sampler().run()));
     let measuring =
         metrics.map(|server| tokio::spawn(crate::metrics::serve(Arc::clone(&node), server)));
     let serving = tokio::spawn(server.clone().serve(listener));
@@ -85,9 +86,9 @@ async fn run(mut config: Config, kept: api::KeptSocket) -> Result<()> {
     tracing::info!("daemon stops; containers go on");
     resuming.abort();
     describing.abort();
-    if let Some(measuring) = measuring {
-        measuring.abort();
-    }
+    sampling.abort();
+    sampler.save().await;
+    measuring.inspect(|task| task.abort());
     keeper.close().await;
     node.stop().await;
     stop_keeping.send_replace(true);

@@ -6,14 +6,15 @@
 
 pub(crate) mod cluster;
 pub(crate) mod node;
+mod survey;
 
 use http::Method;
 use types::Right::{Admin, Deploy, Open, View};
 
-use crate::router::At::{Both, Container, Here, Leader, Read, Write};
+use crate::router::At::{Both, Container, Here, Leader, Node, Read, Write};
 use crate::router::Table;
 use cluster::{check, containers as remote, data_files, explain, logs, nodes, services, settings};
-use cluster::{networks as shared, tasks};
+use cluster::{networks as shared, overview, tasks};
 use node::builds;
 use node::containers::{attach, commands, inspect, list, logs as output};
 use node::{events, images, inside, layers, membership, networks, space, system, volumes};
@@ -33,6 +34,8 @@ fn of_node(table: Table) -> Table {
         .on(GET, "/version", Here, View, system::version)
         .on(GET, "/info", Here, View, system::info)
         .on(GET, "/events", Here, View, events::follow)
+        .on(GET, "/shoal/node/usage", Node, View, survey::node_usage)
+        .on(GET, "/shoal/node/volumes", Node, View, survey::node_volumes)
         .on(POST, "/auth", Here, View, system::auth)
         .on(GET, "/system/df", Here, View, space::disk_usage)
         .on(GET, "/plugins", Here, View, system::no_plugins)
@@ -94,6 +97,10 @@ fn of_cluster(table: Table) -> Table {
         .on(GET, "/tasks/{}/logs", Leader, View, logs::of_task)
         .on(GET, "/tasks/{}", Read, View, tasks::get)
         .on(GET, "/shoal/logs", Leader, View, logs::of_several)
+        .on(GET, "/shoal/overview", Read, View, overview::cluster)
+        .on(GET, "/shoal/overview/tasks", Read, View, overview::tasks)
+        .on(GET, "/shoal/overview/volumes", Leader, View, survey::volumes)
+        .on(GET, "/shoal/usage", Leader, View, survey::usage)
         .on(GET, "/shoal/explain/service/{}", Leader, View, explain::service)
         .on(GET, "/shoal/explain/task/{}", Leader, View, explain::task)
         .on(GET, "/shoal/explain/node/{}", Leader, View, explain::node)
@@ -182,7 +189,7 @@ mod tests {
         for row in table().rows() {
             let handlers = (row.here.is_some(), row.leader.is_some());
             let expected = match row.at {
-                At::Here => (true, false),
+                At::Here | At::Node => (true, false),
                 At::Read | At::Leader | At::Write => (false, true),
                 At::Both | At::Container => (true, true),
             };

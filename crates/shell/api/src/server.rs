@@ -22,6 +22,7 @@ use types::{Caller, ErrorCode, Fault, NodeId, Right};
 use crate::router::{At, Found, Table};
 use crate::routes::node::builds::Builds;
 use crate::routes::{exec, for_services, table};
+use crate::sampler::Sampler;
 use crate::{caller, cluster, first_release};
 
 /// Header of an answer to another node: the object of the request, for that node's log.
@@ -38,6 +39,7 @@ struct Shared {
     /// Managers may enter containers of this node.
     remote_exec: bool,
     numbers: Mutex<IdSource>,
+    sampler: Arc<Sampler>,
 }
 
 /// Node from which a request came to this one.
@@ -55,12 +57,14 @@ impl Server {
     #[must_use]
     pub fn new(keeper: Keeper, builder: builder::Builder, remote_exec: bool) -> Self {
         let numbers = Mutex::new(keeper.node().id_source());
+        let sampler = Arc::new(Sampler::open(Arc::clone(keeper.node())));
         Self(Arc::new(Shared {
             keeper,
             builds: Builds::new(builder),
             table: table(),
             remote_exec,
             numbers,
+            sampler,
         }))
     }
 
@@ -74,6 +78,12 @@ impl Server {
 
     pub(crate) fn builds(&self) -> &Builds {
         &self.0.builds
+    }
+
+    /// The usage of this node's tasks; the daemon keeps it going.
+    #[must_use]
+    pub fn sampler(&self) -> Arc<Sampler> {
+        Arc::clone(&self.0.sampler)
     }
 
     pub(crate) fn downgrade(&self) -> WeakServer {
@@ -172,7 +182,7 @@ impl Server {
         let Some(found) = found else { return self.absent(path, request.method()).await };
         access::decide(caller, found.row.right, object_of(&found))?;
         let cluster = match found.row.at {
-            At::Here | At::Both => None,
+            At::Here | At::Node | At::Both => None,
             At::Container => self.elsewhere(path, &found.parameter).await,
             At::Read | At::Leader | At::Write => Some(self.cluster().await?),
         };
@@ -214,7 +224,8 @@ impl Server {
     }
 
     async fn answer_container(&self, found: Option<Found<'_>>, request: Request<Body>) -> Answer {
-        let found = found.filter(|found| found.row.at == At::Container).ok_or_else(not_found)?;
+        let found = found.filter(|found| matches!(found.row.at, At::Container | At::Node));
+        let found = found.ok_or_else(not_found)?;
         let reads = request.method() == Method::GET && found.row.right <= Right::View;
         if !reads && !self.0.remote_exec {
             let name = &self.node().options.hostname;

@@ -345,7 +345,7 @@ impl Host {
         }
     }
 
-    async fn open(&self) -> Result<Line, CliError> {
+    pub(crate) async fn open(&self) -> Result<Line, CliError> {
         let opened = match self {
             Self::Unix(path) => Line::open(connect_unix(path).await?).await,
             Self::Ssh { target, port } => Line::open(start_ssh(target, *port)?).await,

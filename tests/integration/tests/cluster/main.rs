@@ -38,6 +38,7 @@ mod network_security;
 mod networks;
 mod node_commands;
 mod node_networks;
+mod page;
 mod paths;
 mod push;
 mod registry;

@@ -35,6 +35,9 @@ fn a_daemon_on_another_host_is_reached_through_ssh() {
     far.wait_for_running("web", 1, LONG).unwrap();
     let listed = ssh.shoal(near, PORT, &["node", "ls", "--format", "{{.Hostname}}"]).ok();
     assert_eq!(listed.unwrap(), "h1\n");
+    let link = ssh.shoal(near, PORT, &["ui"]).ok().unwrap();
+    assert!(link.starts_with("http://127.0.0.1:"), "{link}");
+    assert_eq!(far.running_tasks("web").unwrap().len(), 2, "the page's visitor has scaled it");
 
     // What goes wrong on the way keeps its exit code and its words.
     let refused = ssh.shoal(near, PORT, &["service", "inspect", "nosuch"]);
@@ -131,9 +134,10 @@ impl Ssh {
     /// Runs `shoal` on `near` against the daemon behind the server.
     fn shoal(&self, near: &Host, port: u16, args: &[&str]) -> Answer {
         let shoal = program("shoal", "SHOAL_BIN", false).unwrap();
-        let path = format!("PATH={}:/usr/bin:/bin", self.path.display());
+        let path = format!("PATH={}:{}", self.path.display(), std::env::var("PATH").unwrap());
         let url = format!("ssh://root@10.254.0.1:{port}");
-        let words = [&path, shoal.to_str().unwrap(), "-H", &url];
+        let browser = concat!("BROWSER=", env!("CARGO_MANIFEST_DIR"), "/../page/visit.mjs");
+        let words = [&path, browser, shoal.to_str().unwrap(), "-H", &url];
         near.inside("env", &[&words[..], args].concat()).unwrap()
     }
 }

@@ -12,7 +12,7 @@ use clap::{Parser, Subcommand};
 
 use crate::commands::{
     compose, container, data, events, explain, image, inspect, login, network, node, service,
-    space, stack, swarm, system, volume,
+    space, stack, swarm, system, ui, volume,
 };
 
 /// Runs containers on a cluster of hosts.
@@ -89,6 +89,8 @@ pub(crate) enum Command {
     Common(container::Common),
     /// Make an image of a tar archive of a file system
     Import(image::import::Import),
+    /// Open the cluster's page in your browser
+    Ui(ui::Ui),
     /// Say why a service, task or node is as it is, and what would help
     Explain(explain::Explain),
     /// Show what happens on this node and, on a manager, in the cluster

@@ -25,6 +25,7 @@ pub(crate) mod node;
 mod pin;
 mod released;
 pub(crate) mod service;
+mod service_stats;
 mod session;
 pub(crate) mod space;
 pub(crate) mod stack;
@@ -33,6 +34,7 @@ pub(crate) mod system;
 pub(crate) mod task;
 #[cfg(test)]
 mod tests;
+pub(crate) mod ui;
 pub(crate) mod volume;
 
 use std::io::{self, BufRead, IsTerminal, Write};
@@ -63,6 +65,7 @@ pub(crate) async fn run(build: Build, options: Global, command: Command) -> Resu
         }
         Command::System(System::Stop) => space::stop(&mut client::connect(&host).await?).await,
         Command::Compose(command) => compose::run(&host, *command).await,
+        Command::Ui(args) => ui::run(host, options.host, &args).await,
         Command::Stack(command) => stack::run(&host, command).await,
         Command::Container(command) => container::run(&host, command).await,
         Command::Common(command) => {

@@ -59,6 +59,8 @@ pub(crate) enum Command {
     Rm(Rm),
     /// Show what the tasks of services, or single tasks, have written
     Logs(logs::Logs),
+    /// Show a day of processor, memory, new connections and traffic
+    Stats(super::service_stats::Stats),
 }
 
 #[derive(clap::Args, Debug)]
@@ -148,6 +150,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         }
         Command::Rebalance(args) => rebalance(daemon, &args).await,
         Command::Rm(args) => rm(daemon, &args).await,
+        Command::Stats(args) => super::service_stats::run(daemon, &args).await,
         Command::Logs(args) => logs::run(daemon, &args).await,
     }
 }

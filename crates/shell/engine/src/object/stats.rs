@@ -119,10 +119,7 @@ impl ContainerStats {
     /// Without files that the kernel only keeps for later, as docker's command counts it.
     #[must_use]
     pub fn memory_used(&self) -> u64 {
-        let stats = &self.memory_stats.stats;
-        let kept = stats.get("total_inactive_file").or_else(|| stats.get("inactive_file"));
-        let usage = self.memory_stats.usage;
-        kept.filter(|kept| **kept < usage).map_or(usage, |kept| usage - kept)
+        without_cache(self.memory_stats.usage, &self.memory_stats.stats)
     }
 
     /// Bytes received and sent.
@@ -141,6 +138,13 @@ impl ContainerStats {
         };
         (of("read"), of("write"))
     }
+}
+
+/// A cgroup's memory without the files that the kernel may drop, by its `memory.stat`.
+#[must_use]
+pub fn without_cache(usage: u64, stats: &BTreeMap<String, u64>) -> u64 {
+    let kept = stats.get("total_inactive_file").or_else(|| stats.get("inactive_file"));
+    kept.filter(|kept| **kept < usage).map_or(usage, |kept| usage - kept)
 }
 
 #[cfg(test)]

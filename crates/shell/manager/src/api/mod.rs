@@ -15,6 +15,7 @@ mod follow;
 mod lines;
 mod logs;
 mod networks;
+mod node_calls;
 mod nodes;
 mod services;
 mod settings;

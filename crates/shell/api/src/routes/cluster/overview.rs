@@ -1,0 +1,150 @@
+//! `/shoal/overview`: the whole cluster in short, from one state.
+//!
+//! Owns: the answer's shape, with times in milliseconds. Does not know: how it is shown.
+//! Invariant: it holds no spec and no content, and its size does not grow with the tasks.
+
+use std::sync::Arc;
+
+use base::Millis;
+use engine::{Answer, ApiRequest};
+use manager::Turn;
+use manager::api::{completed, counts, find};
+use serde_json::{Value as Json, json};
+use state::Snapshot;
+use types::{
+    DataFile, Fault, MountKind, Network, Node, Reason, Service, ServiceMode, Task, TaskState,
+};
+
+pub(crate) async fn cluster(turn: Turn, _: ApiRequest) -> Answer {
+    let (view, hindrances) = (&turn.view, turn.hindrances());
+    let services = view.services().map(|one| service(&turn, one, &hindrances.reasons(one)));
+    let parts: [(&str, Json); 5] = [
+        ("Now", turn.api.now().0.into()),
+        ("Services", services.collect()),
+        ("Nodes", view.nodes().map(|one| node(&turn, one)).collect()),
+        ("Networks", view.networks().map(|one| network(view, one)).collect()),
+        ("Files", view.data_files().map(|one| data_file(one)).collect()),
+    ];
+    Ok(engine::json(&Json::from_iter(parts)))
+}
+
+/// The tasks of a service or of a node, each with its explanation.
+pub(crate) async fn tasks(turn: Turn, request: ApiRequest) -> Answer {
+    let view = &turn.view;
+    let tasks: Vec<Arc<Task>> = match (request.query.get("service"), request.query.get("node")) {
+        ("", "") => return Err(Fault::invalid("service", "name a service or a node")),
+        (name, "") => view.tasks_of_service(find::service(view, name)?.id).cloned().collect(),
+        ("", name) => view.tasks_on_node(find::node(view, name)?.id).cloned().collect(),
+        _ => return Err(Fault::invalid("node", "name a service or a node, not both")),
+    };
+    Ok(engine::list(tasks.into_iter().map(move |one| task(&turn, &one))))
+}
+
+fn service(turn: &Turn, service: &Service, more: &[Reason]) -> Json {
+    let view = &turn.view;
+    let (spec, container) = (&service.spec, &service.spec.task.container);
+    let (running, desired) = counts(view, service);
+    let reason =
+        |one: &Reason| json!({ "Code": one.code, "Message": one.message, "Count": one.count });
+    let mut reasons: Vec<Json> = service.reasons.iter().chain(more).map(reason).collect();
+    if reasons.is_empty() && running < desired {
+        reasons.extend(slow_start(turn, service));
+    }
+    let ports = service.endpoint.iter().flat_map(|endpoint| &endpoint.ports);
+    let volumes = container.mounts.iter().filter(|mount| mount.kind == MountKind::Volume);
+    let files = container.secrets.iter().chain(&container.configs);
+    let replicas = match spec.mode {
+        ServiceMode::Replicated(replicas) => Some(replicas),
+        _ => None,
+    };
+    json!({
+        "ID": service.id.to_string(),
+        "Name": spec.name,
+        "Stack": spec.labels.get("com.docker.stack.namespace").map_or("", String::as_str),
+        "Image": container.image.split('@').next(),
+        "Mode": spec.mode.name(),
+        "Replicas": replicas,
+        "Running": running,
+        "Desired": desired,
+        "Completed": spec.mode.is_job().then(|| completed(view, service)),
+        "Stopped": spec.is_stopped(),
+        "Update": service.update.as_ref().map_or("", |update| update.state.name()),
+        "HasPrevious": service.previous.is_some(),
+        "TemplateChanged": service.previous.as_ref().is_some_and(|old| old.task != spec.task),
+        "Reasons": reasons,
+        "Ports": ports.map(|port| port.published).filter(|port| *port > 0).collect::<Json>(),
+        "Volumes": volumes.map(|mount| mount.source.as_str()).collect::<Json>(),
+        "Files": files.map(|file| file.id.to_string()).collect::<Json>(),
+    })
+}
+
+/// No decider minds a pull that hangs, or a task that never gets healthy, but a person does.
+fn slow_start(turn: &Turn, service: &Service) -> Option<Json> {
+    let task = turn.view.tasks_of_service(service.id).find(|task| {
+        let is_starting = task.desired == TaskState::Running && task.status.state < task.desired;
+        is_starting && turn.api.now().since(task.status.at) > START_PATIENCE
+    })?;
+    Some(json!({ "Code": "slow-start", "Message": turn.explain_task(task).first(), "Count": 1 }))
+}
+
+fn node(turn: &Turn, node: &Node) -> Json {
+    let (facts, described) = (turn.api.facts_of(&turn.view, node), &node.description);
+    let conditions = facts.conditions.iter();
+    let conditions =
+        conditions.map(|one| json!({ "Code": one.code as i32, "Message": one.message }));
+    json!({
+        "ID": node.id.to_string(),
+        "Name": node.hostname(),
+        "Role": if facts.leader { "leader" } else { node.role.name() },
+        "Reachable": facts.reachable,
+        "State": node.status.state.name(),
+        "Message": node.status.message,
+        "Since": node.status.since.0,
+        "Availability": node.spec.availability.name(),
+        "Address": node.status.address,
+        "Version": described.engine_version,
+        "Cores": described.resources.cpu_nanos as f64 / 1e9,
+        "Memory": described.resources.memory_bytes,
+        "Labels": node.spec.labels,
+        "Tasks": facts.tasks,
+        "Certificate": facts.tls_status,
+        "Conditions": conditions.collect::<Json>(),
+    })
+}
+
+fn network(view: &Snapshot, network: &Network) -> Json {
+    let services = view.services_on_network(network.id);
+    json!({
+        "ID": network.id.to_string(),
+        "Name": network.spec.name,
+        "Driver": network.spec.driver.name(),
+        "Ingress": network.spec.ingress,
+        "Encrypted": network.spec.is_encrypted(),
+        "Subnets": network.subnets.iter().map(|subnet| subnet.net.to_string()).collect::<Json>(),
+        "Services": services.map(|service| service.spec.name.as_str()).collect::<Json>(),
+    })
+}
+
+fn data_file(file: &DataFile) -> Json {
+    let (id, kind) = (file.id.to_string(), file.kind.name());
+    json!({ "ID": id, "Name": file.spec.name, "Kind": kind, "Updated": file.meta.updated.0 })
+}
+
+fn task(turn: &Turn, task: &Task) -> Json {
+    let status = super::show::task(&turn.view, task).status;
+    // A message of one word repeats the state, as does the explanation's first line.
+    let message = Some(status.message).filter(|text| text.contains(' '));
+    let cause = Some(status.err).filter(|text| !text.is_empty()).or(message);
+    let why = cause.into_iter().chain(turn.explain_task(task).into_iter().skip(1));
+    json!({
+        "ID": task.id.to_string(),
+        "Name": find::task_name(&turn.view, task),
+        "Node": task.node.map(|node| node.to_string()),
+        "State": task.status.state.name(),
+        "Active": task.is_active(),
+        "Since": task.status.at.0,
+        "Why": why.collect::<Vec<_>>().join("; "),
+    })
+}
+
+const START_PATIENCE: Millis = Millis::from_secs(300);

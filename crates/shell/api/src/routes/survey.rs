@@ -1,0 +1,120 @@
+//! Questions that the leader asks of every node: usage and volumes.
+//!
+//! Owns: both ends of them. Does not know: how usage is measured.
+//! Invariant: a node that does not answer in time is named, and fails no request.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use engine::{Answer, ApiRequest, Body, Line};
+use futures::{Stream, StreamExt};
+use http::{Request, StatusCode};
+use http_body_util::Limited;
+use manager::api::find;
+use manager::{ClusterApi, Turn};
+use serde::de::DeserializeOwned;
+use serde_json::{Value as Json, json};
+use tokio::time::{Instant, timeout_at};
+use types::{Fault, NodeId};
+use usage::{ClusterReport, NodeReport, Report, Span};
+
+use crate::server::Server;
+
+pub(crate) async fn node_usage(server: Server, request: ApiRequest) -> Answer {
+    let service = Some(request.query.get("service")).filter(|id| !id.is_empty());
+    Ok(engine::json(&server.sampler().report(span(&request)?, service)))
+}
+
+/// The sum of all services on all nodes, unless `service` or `node` names one.
+pub(crate) async fn usage(turn: Turn, request: ApiRequest) -> Answer {
+    let usage = Report::empty(span(&request)?, turn.api.now());
+    let service = match request.query.get("service") {
+        "" => String::new(),
+        name => find::service(&turn.view, name)?.id.to_string(),
+    };
+    let path = format!("/shoal/node/usage?span={}&service={service}", request.query.get("span"));
+    let mut answers = ask_nodes::<NodeReport>(&turn, request.query.get("node"), path)?;
+    let mut sum = ClusterReport { usage, ..ClusterReport::default() };
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok((node, report)) => {
+                sum.usage.add(&report.usage);
+                sum.hosts.insert(node.to_string(), report.host);
+            }
+            Err(why) => sum.missing.push(why),
+        }
+    }
+    sum.missing.sort();
+    Ok(engine::json(&sum))
+}
+
+/// Without their options, which may hold the password of a file server.
+pub(crate) async fn node_volumes(node: Arc<membership::Node>, _: ApiRequest) -> Answer {
+    let volumes = node.runtime.volumes().map_err(|error| super::fault(&error))?;
+    Ok(engine::list(volumes.into_iter().map(move |volume| {
+        let is_used = node.runtime.is_volume_used(&volume.name);
+        json!({ "Name": volume.name, "Created": volume.created_at_ms, "InUse": is_used })
+    })))
+}
+
+pub(crate) async fn volumes(turn: Turn, request: ApiRequest) -> Answer {
+    let path = "/shoal/node/volumes".to_owned();
+    let mut answers = ask_nodes::<Vec<Json>>(&turn, request.query.get("node"), path)?;
+    let (mut nodes, mut missing) = (serde_json::Map::new(), Vec::new());
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok((node, volumes)) => drop(nodes.insert(node.to_string(), volumes.into())),
+            Err(why) => missing.push(why),
+        }
+    }
+    missing.sort();
+    Ok(engine::json(&json!({ "Nodes": nodes, "Missing": missing })))
+}
+
+fn span(request: &ApiRequest) -> Result<Span, Fault> {
+    match request.query.get("span") {
+        "" | "day" => Ok(Span::Day),
+        "hour" => Ok(Span::Hour),
+        other => Err(Fault::invalid("span", format!("`{other}` is neither day nor hour"))),
+    }
+}
+
+/// Asks the node of that name, or all without one. An error names its node.
+fn ask_nodes<T: DeserializeOwned>(
+    turn: &Turn,
+    name: &str,
+    path: String,
+) -> Result<impl Stream<Item = Result<(NodeId, T), String>> + Unpin + use<T>, Fault> {
+    let nodes: Vec<NodeId> = match name {
+        "" => turn.view.nodes().map(|node| node.id).collect(),
+        name => vec![find::node(&turn.view, name)?.id],
+    };
+    let (api, view, end) = (turn.api.clone(), turn.view.clone(), Instant::now() + SURVEY_LIMIT);
+    let answers = futures::stream::iter(nodes).map(move |node| {
+        let (api, path, name) = (api.clone(), path.clone(), view.node_name(node));
+        async move {
+            match timeout_at(end.min(Instant::now() + NODE_LIMIT), ask(&api, node, &path)).await {
+                Ok(Ok(answer)) => Ok((node, answer)),
+                Ok(Err(why)) => Err(format!("{name}: {why}")),
+                Err(_) => Err(format!("{name}: no answer in time")),
+            }
+        }
+    });
+    Ok(answers.buffer_unordered(NODES_AT_ONCE))
+}
+
+async fn ask<T: DeserializeOwned>(api: &ClusterApi, node: NodeId, path: &str) -> anyhow::Result<T> {
+    let mut line = Line::open(api.call_node(node).await.map_err(anyhow::Error::msg)?).await?;
+    let request = Request::get(path).body(Body::default())?;
+    let (head, body) = line.send(request).await.map_err(|unsent| unsent.error)?.into_parts();
+    anyhow::ensure!(head.status != StatusCode::NOT_FOUND, "it runs an older release");
+    let bytes = engine::whole(engine::boxed(Limited::new(body, ANSWER_BYTES_MAX))).await?;
+    anyhow::ensure!(head.status.is_success(), engine::fault_of(head.status, &bytes));
+    Ok(serde_json::from_slice(&bytes)?)
+}
+
+const NODES_AT_ONCE: usize = 32;
+const NODE_LIMIT: Duration = Duration::from_secs(3);
+const SURVEY_LIMIT: Duration = Duration::from_secs(15);
+/// 30,000 volumes.
+const ANSWER_BYTES_MAX: usize = 4 << 20;

@@ -1,0 +1,161 @@
+//! Sampling the usage of this node's tasks, and of its machine.
+//!
+//! Owns: the period, the kernel's files, and the file that keeps the day across restarts.
+//! Does not know: other nodes. Invariant: a request reads memory only, never a container.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use membership::Node;
+use ports::runtime::ContainerState;
+use runtime::ContainerFacts;
+use tokio::task::spawn_blocking;
+use usage::{Counters, History, HostLoad, Meter, NodeReport, Sample, Span};
+
+pub struct Sampler {
+    node: Arc<Node>,
+    path: PathBuf,
+    state: Mutex<State>,
+}
+
+struct State {
+    day: History,
+    hour: History,
+    newest: Sample,
+    host: HostLoad,
+    /// Tasks have run since the day was saved; a node without any leaves its disk alone.
+    is_dirty: bool,
+}
+
+impl Sampler {
+    pub(crate) fn open(node: Arc<Node>) -> Self {
+        let path = node.options.data_dir.join("usage.json");
+        let stored = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+        let state = State {
+            day: stored.filter(History::is_whole).unwrap_or_else(|| History::new(Span::Day)),
+            hour: History::new(Span::Hour),
+            newest: Sample::default(),
+            host: HostLoad::default(),
+            is_dirty: false,
+        };
+        Self { node, path, state: Mutex::new(state) }
+    }
+
+    /// Samples until it is dropped.
+    pub async fn run(self: Arc<Self>) {
+        let (mut meter, mut ticks) = (Meter::default(), (0, 0));
+        for round in 1_u64.. {
+            let (at, mut containers) = (self.node.now(), BTreeMap::new());
+            for facts in self.node.runtime.containers() {
+                containers.extend(self.counters(&facts).await.map(|read| (facts.id, read)));
+            }
+            let folder = self.node.options.data_dir.clone();
+            let host;
+            (host, ticks) =
+                spawn_blocking(move || observe_host(&folder, ticks)).await.unwrap_or_default();
+            self.record(meter.read(at, containers), host);
+            if round % ROUNDS_PER_SAVE == 0 {
+                self.save().await;
+            }
+            tokio::time::sleep(PERIOD).await;
+        }
+    }
+
+    /// Writes the day to the disk.
+    pub async fn save(&self) {
+        if !std::mem::take(&mut self.state().is_dirty) {
+            return;
+        }
+        let (day, path) = (self.state().day.clone(), self.path.clone());
+        let write =
+            move || anyhow::Ok(pki::write_atomic(&path, &serde_json::to_vec(&day)?, 0o600)?);
+        if let Ok(Err(error)) = spawn_blocking(write).await {
+            tracing::warn!(%error, "the usage of services could not be saved");
+        }
+    }
+
+    pub(crate) fn report(&self, span: Span, service: Option<&str>) -> NodeReport {
+        let state = self.state();
+        let history = if span == Span::Day { &state.day } else { &state.hour };
+        NodeReport { usage: history.report(service, &state.newest), host: state.host }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn record(&self, sample: Option<Sample>, host: HostLoad) {
+        let mut state = self.state();
+        state.host = host;
+        let Some(sample) = sample else { return };
+        state.day.record(&sample);
+        state.hour.record(&sample);
+        state.is_dirty |= !sample.services.is_empty();
+        state.newest = sample;
+    }
+
+    async fn counters(&self, facts: &ContainerFacts) -> Option<Counters> {
+        let service =
+            facts.labels.get("com.docker.swarm.service.id").filter(|_| !facts.standalone)?;
+        let ContainerState::Running { pid, started_at, .. } = facts.state else { return None };
+        let usage = self.node.runtime.usage(&facts.id).await.ok()??;
+        let connections = spawn_blocking(move || observe_connections(pid)).await.ok()?;
+        let traffic = usage.interfaces.values().map(|one| one.received[0] + one.sent[0]);
+        Some(Counters {
+            service: service.clone(),
+            started: started_at,
+            cpu_ns: usage.cpu_ns,
+            memory_bytes: engine::object::stats::without_cache(usage.memory_bytes, &usage.memory),
+            connections: connections.unwrap_or_default(),
+            traffic_bytes: connections.map_or(0, |_| traffic.sum()),
+        })
+    }
+}
+
+/// TCP connections that a container has accepted: the kernel counts them for each network namespace
+/// anyway. `None` on the host's network, whose counters are not the container's.
+fn observe_connections(pid: u32) -> Option<u64> {
+    let namespace = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
+    if namespace(&pid.to_string())? == namespace("self")? {
+        return None;
+    }
+    let text = fs::read_to_string(format!("/proc/{pid}/net/snmp")).ok()?;
+    let column = words(&text, "Tcp:", 0).position(|name| name == "PassiveOpens")?;
+    words(&text, "Tcp:", 1).nth(column)?.parse().ok()
+}
+
+/// Returns the load, and the processors' idle and total ticks for the next call.
+fn observe_host(data_dir: &Path, before: (u64, u64)) -> (HostLoad, (u64, u64)) {
+    let numbers = |path, head| -> Vec<u64> {
+        let text = fs::read_to_string(path).unwrap_or_default();
+        words(&text, head, 0).filter_map(|word| word.parse().ok()).collect()
+    };
+    // proc(5): idle and iowait are the fourth and fifth; those after the eighth are counted twice.
+    let times = numbers("/proc/stat", "cpu ");
+    let ticks: (u64, u64) = (times.iter().skip(3).take(2).sum(), times.iter().take(8).sum());
+    let memory = |head| numbers("/proc/meminfo", head).first().copied().unwrap_or_default();
+    let used = |free: u64, all: u64| all.saturating_sub(free) as f32 / all.max(1) as f32;
+    // As df counts: blocks that are reserved for root are neither used nor free.
+    let disk = nix::sys::statvfs::statvfs(data_dir).map_or(0., |disk| {
+        let free = disk.blocks_available();
+        used(free, disk.blocks().saturating_sub(disk.blocks_free()) + free)
+    });
+    let processor = used(ticks.0.saturating_sub(before.0), ticks.1.saturating_sub(before.1));
+    (
+        HostLoad { processor, memory: used(memory("MemAvailable:"), memory("MemTotal:")), disk },
+        ticks,
+    )
+}
+
+/// The words after `head` in the `nth` line that begins with it.
+fn words<'a>(text: &'a str, head: &str, nth: usize) -> std::str::SplitWhitespace<'a> {
+    let line = text.lines().filter_map(|line| line.strip_prefix(head)).nth(nth);
+    line.unwrap_or_default().split_whitespace()
+}
+
+const PERIOD: Duration = Duration::from_secs(10);
+/// A crash loses one point of the day at most.
+const ROUNDS_PER_SAVE: u64 = 30;

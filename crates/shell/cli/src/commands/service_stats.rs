@@ -1,0 +1,98 @@
+//! `shoal service stats`: the usage of services, added up over all nodes.
+//!
+//! Owns: its table and charts. Does not know: how usage is measured.
+//! Invariant: a node that is missing from the sums is named.
+
+use engine::{escaped, object};
+use usage::{ClusterReport, Load, Report};
+
+use super::{print, print_line};
+use crate::client::Daemon;
+use crate::error::CliError;
+use crate::output::{align, human};
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Stats {
+    /// Time that the charts cover
+    #[arg(long, value_parser = ["day", "hour"], default_value = "day")]
+    span: String,
+    /// Print all points as JSON
+    #[arg(long, value_parser = ["json"])]
+    format: Option<String>,
+    /// Show this service, instead of the sum and a row for each
+    service: Option<String>,
+}
+
+pub(super) async fn run(daemon: &mut Daemon, args: &Stats) -> Result<(), CliError> {
+    let service = escaped(args.service.as_deref().unwrap_or_default());
+    let answer = daemon.show(&format!("/shoal/usage?span={}&service={service}", args.span)).await?;
+    if args.format.is_some() {
+        return print_line(answer);
+    }
+    let report: ClusterReport =
+        serde_json::from_value(answer).map_err(|error| CliError::senseless(&error))?;
+    report.missing.iter().for_each(|why| eprintln!("WARNING: without node {why}"));
+    print(&align(&charts(&report.usage, &args.span)))?;
+    if args.service.is_some() {
+        return Ok(());
+    }
+    let mut services: Vec<object::Service> = daemon.get("/services").await?;
+    services.sort_by(|a, b| human::natural(&a.spec.name, &b.spec.name));
+    let mut lines = vec![format!("SERVICE\t{}", FIGURES.join("\t").to_uppercase())];
+    for service in services {
+        let load = report.usage.services.get(&service.id).copied().unwrap_or_default();
+        lines.push(format!("{}\t{}", service.spec.name, cells(load).join("\t")));
+    }
+    print(&format!("\n{}", align(&lines)))
+}
+
+const FIGURES: [&str; 4] = ["Processor", "Memory", "New connections", "Traffic"];
+
+fn cells(load: Load) -> [String; 4] {
+    [
+        format!("{:.3} cores", load.cores),
+        human::memory(load.memory_bytes as u64),
+        format!("{:.1}/s", load.connections_per_s),
+        format!("{}/s", human::size(load.traffic_bytes_per_s as u64)),
+    ]
+}
+
+fn charts(report: &Report, span: &str) -> Vec<String> {
+    let mut now = Load::default();
+    report.services.values().for_each(|load| now += *load);
+    let top = peak(&report.points).unwrap_or_default();
+    let mut lines = vec![format!("FIGURE\tNOW\tPEAK\tLAST {}", span.to_uppercase())];
+    for (index, name) in FIGURES.iter().enumerate() {
+        let value = |load| <[f32; 4]>::from(load)[index];
+        let bar = |load| BARS[((value(load) / value(top) * 7.).round() as usize).min(7)];
+        let bars = report.points.chunks(POINTS_PER_BAR).map(|part| peak(part).map_or('·', bar));
+        let (now, top) = (&cells(now)[index], &cells(top.zip(now, f32::max))[index]);
+        lines.push(format!("{name}\t{now}\t{top}\t{}", bars.collect::<String>()));
+    }
+    lines
+}
+
+fn peak(points: &[Option<Load>]) -> Option<Load> {
+    points.iter().flatten().copied().reduce(|peak, load| peak.zip(load, f32::max))
+}
+
+const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+/// A line fits 80 columns.
+const POINTS_PER_BAR: usize = 9;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gap_differs_from_no_load() {
+        let load = |cores| Load { cores, ..Load::default() };
+        let points =
+            [None, Some(0.), Some(1.), Some(7.)].map(|one| [one.map(load); POINTS_PER_BAR]);
+        let services = [("web".to_owned(), load(2.))].into();
+        let lines =
+            charts(&Report { points: points.concat(), services, ..Report::default() }, "day");
+        assert_eq!(lines[1], "Processor\t2.000 cores\t7.000 cores\t·▁▂█");
+        assert_eq!(lines[3], "New connections\t0.0/s\t0.0/s\t·▁▁▁");
+    }
+}

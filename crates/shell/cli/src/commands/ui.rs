@@ -1,0 +1,85 @@
+//! `shoal ui`: the cluster's page in the user's browser.
+//!
+//! Owns: starting its server and the browser. Does not know: the page.
+//! Invariant: an address is printed only when a manager has answered.
+
+use std::process::Stdio;
+
+use tokio::process::Command;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::print_line;
+use crate::args::HOST;
+use crate::client::{Host, connect};
+use crate::error::CliError;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Ui {
+    /// Only print the address
+    #[arg(long)]
+    no_browser: bool,
+    /// Port on 127.0.0.1; by default any free one
+    #[arg(long, value_name = "PORT", default_value_t = 0, hide_default_value = true)]
+    port: u16,
+}
+
+/// `url` is the host as the user has written it.
+pub(super) async fn run(host: Host, url: String, args: &Ui) -> Result<(), CliError> {
+    let options = ui::Options {
+        port: args.port,
+        title: manager_name(&host).await?,
+        prefix: if url == HOST { "shoal".to_owned() } else { format!("shoal -H {url}") },
+        // This very program, also after an upgrade has replaced its file.
+        program: ui::Program { path: "/proc/self/exe".into(), host: url },
+    };
+    let dialer: ui::Dialer = Box::new(move || {
+        let host = host.clone();
+        Box::pin(async move { host.open().await.map_err(|error| error.message) })
+    });
+    let server = ui::Server::bind(options, dialer).await.map_err(|error| {
+        CliError::failed(format!("--port: cannot listen on 127.0.0.1:{}: {error}", args.port))
+    })?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    print_line(server.link())?;
+    eprintln!("This link gives your rights to whoever has it on this machine. Ctrl+C ends it.");
+    let link = server.single_use_link();
+    let shutdown = async {
+        let browse = async {
+            if !args.no_browser {
+                open_browser(&link).await;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            _ = tokio::signal::ctrl_c() => {}
+            _ = terminate.recv() => {}
+            () = browse => {}
+        }
+    };
+    server.run(shutdown).await;
+    Ok(())
+}
+
+async fn manager_name(host: &Host) -> Result<String, CliError> {
+    let mut daemon = connect(host).await?;
+    daemon.show("/shoal/overview").await.map_err(|error| match error.is_not_found() {
+        true => {
+            CliError::failed("the managers run a release without the page").hint("upgrade them")
+        }
+        false => error,
+    })?;
+    Ok(daemon.show("/info").await?["Name"].as_str().unwrap_or("Shoal").to_owned())
+}
+
+async fn open_browser(link: &str) {
+    let chosen = std::env::var("BROWSER").ok().filter(|name| !name.is_empty());
+    let program = chosen.as_deref().unwrap_or("xdg-open");
+    let mut command = Command::new(program);
+    // In a group of its own, or Ctrl+C would close the browser too.
+    command.arg(link).process_group(0);
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    if !command.status().await.is_ok_and(|status| status.success()) {
+        eprintln!("WARNING: {program} has opened no browser: open the link yourself");
+    }
+}

@@ -1,0 +1,136 @@
+// Changes. Each asks once, runs the very command that it shows, and tells the result.
+
+import { messageOf, request, sleep } from './api.js';
+import { h } from './dom.js';
+import { lastChange } from './spec.js';
+import { invalidate, update } from './store.js';
+import { bound, command, commandLine } from './widgets.js';
+
+/**
+ * @typedef {object} Change
+ * @property {string} verb
+ * @property {string} name
+ * @property {() => string[]} words
+ * @property {() => Child} effect
+ * @property {string} result
+ * @property {string} [next] The screen to go to once the object is gone.
+ * @property {Run} [run]
+ */
+
+/** @type {{ open?: Change, ended?: Change }} */
+const state = {};
+
+/** Runs a command of `shoal`, and keeps `run` current. @param {Run} run @param {string[]} words */
+export async function execute(run, words, input = '') {
+  try {
+    const number = await (await request('/commands', { body: { words, input } })).json();
+    while (run.code === null) {
+      await sleep(200);
+      update(run, await (await request(`/commands/${number}`)).json());
+    }
+  } catch (error) {
+    update(run, { code: 1, output: `${run.output}${messageOf(error)}` });
+  }
+  invalidate();
+}
+
+/** @type {(verb: string, name: string, words: string[], effect: string, result: string) => Change} */
+const simple = (verb, name, words, effect, result) =>
+  ({ verb, name, words: () => words, effect: () => h('p', {}, effect), result: `${name} ${result}.` });
+
+/** @type {(service: Service) => Change} */
+export function scale({ Name, Replicas }) {
+  const form = { replicas: String(Replicas) };
+  const field = { type: 'number', min: 0, required: true, autofocus: true };
+  return {
+    verb: 'Scale', name: Name, result: `${Name} is scaled.`,
+    words: () => ['service', 'scale', `${Name}=${form.replicas}`],
+    effect: () => h('label.field', {}, `Replicas, now ${Replicas}`, h('input', { ...field, ...bound(form, 'replicas') })),
+  };
+}
+
+/** @type {(service: Service) => Change} */
+export const rollBack = (service) => ({
+  verb: 'Roll back', name: service.Name, result: `${service.Name} is rolled back.`,
+  words: () => ['service', 'rollback', service.Name],
+  effect: () => [h('p', {}, 'This undoes its last change:'), h('div.panel', {}, lastChange(service))],
+});
+
+/** @param {Service} service */
+export const restart = ({ Name }) =>
+  simple('Restart', Name, ['service', 'restart', Name], 'Its tasks are replaced, at the pace of an update.', 'is restarted');
+
+/** @param {Service} service */
+export const start = ({ Name }) =>
+  simple('Start', Name, ['service', 'start', Name], 'It gets the tasks that it had before.', 'is started');
+
+/** @type {(kind: string, name: string, effect: string, next?: string) => Change} */
+export const remove = (kind, name, effect, next) =>
+  ({ ...simple('Remove', name, [kind, 'rm', name], `${effect} This cannot be undone.`, 'is removed'), next });
+
+/** @param {Cluster} cluster @param {ClusterNode} node */
+export function nodeChanges(cluster, { ID, Name, Role }) {
+  // A machine that has joined again has its name twice.
+  const target = cluster.Nodes.some((other) => other.Name === Name && other.ID !== ID) ? ID : Name;
+  const set = ['node', 'update', '--availability'];
+  return {
+    drain: simple('Drain', Name, [...set, 'drain', target],
+      'Its tasks move to other nodes, and it gets no new ones. Its volumes stay.', 'is set to drain; its page shows the tasks that are left'),
+    activate: simple('Activate', Name, [...set, 'active', target], 'It gets new tasks again.', 'is active'),
+    retire: Role === 'worker'
+      ? remove('node', target, 'The machine has to join again if it returns.', '#/nodes')
+      : simple('Demote', Name, ['node', 'demote', target], 'It stops counting towards the majority of managers.', 'is a worker'),
+  };
+}
+
+/** @type {(change: Change, look?: string) => VNode} */
+export const changeButton = (change, look) =>
+  h('button', {
+    class: look, title: commandLine(change.words()), 'aria-label': `${change.verb} ${change.name}`,
+    onclick: () => update(state, { open: { ...change } }),
+  }, change.verb);
+
+/** @param {Change} change */
+async function carryOut(change) {
+  if (change.run) return;
+  /** @type {Run} */
+  const run = { output: '', code: null };
+  update(change, { run });
+  await execute(run, change.words());
+  if (state.open !== change) update(state, { ended: change });
+  else if (run.code === 0 && change.next) location.hash = change.next;
+}
+
+/** @type {(run: Run, result: string) => Child} */
+export const outcome = ({ code, output }, result) => [
+  h('p.outcome', { role: 'status', class: code === null ? 'soft' : code ? 'bad' : 'ok' },
+    code === null ? 'Under way. It goes on if you leave.' : code ? 'It has failed.' : result),
+  output && h('div.output', { tabindex: 0, role: 'group', 'aria-label': 'Output of the command' }, h('pre', {}, output)),
+];
+
+/** @param {Change} change */
+function dialog(change) {
+  const onsubmit = (/** @type {Event} */ event) => (event.preventDefault(), carryOut(change));
+  const onclick = () => document.querySelector('dialog')?.close();
+  return h('dialog', {
+    'aria-labelledby': 'question', onclose: () => update(state, { open: undefined }),
+    created: (/** @type {HTMLDialogElement} */ element) => element.showModal(),
+  },
+    h('form.stack', { onsubmit },
+      h('h2', { id: 'question' }, `${change.verb} ${change.name}${change.run ? '' : '?'}`),
+      change.run ? outcome(change.run, change.result) : change.effect(),
+      command(change.words()),
+      h('div.actions', {}, change.run
+        ? h('button', { type: 'button', onclick, created: (/** @type {HTMLElement} */ element) => element.focus() }, 'Close')
+        : [h('button', { type: 'button', onclick }, 'Cancel'),
+          h('button.primary', { class: change.verb === 'Remove' && 'danger' }, change.verb)])));
+}
+
+/** The open dialog, and the result of a change whose dialog was closed early. */
+export function changeViews() {
+  const { open, ended } = state;
+  return [open && dialog(open), h('div', { role: 'status' }, ended && h('div.toast', {},
+    ended.run?.code ? `${ended.verb} ${ended.name} has failed.` : ended.result,
+    h('button', { onclick: () => update(state, { open: ended, ended: undefined }) }, 'Details'),
+    h('button', { onclick: () => update(state, { ended: undefined }) }, 'Dismiss')))];
+}

@@ -1,0 +1,82 @@
+// Nodes, and one node with all that it holds.
+
+import { changeButton, nodeChanges } from './changes.js';
+import { charts, loadUsage } from './charts.js';
+import { h } from './dom.js';
+import { eventTable } from './events.js';
+import { bytes, count, href, percent } from './format.js';
+import { volumeTable } from './resources.js';
+import { table } from './table.js';
+import { explanation, taskPanel } from './tasks.js';
+import { heading, pairs, panel, tag } from './widgets.js';
+
+const CARDS_MAX = 8;
+const METERS = /** @type {const} */ (['Processor', 'Memory', 'Disk']);
+
+/** @param {ClusterNode} node */
+function nodeState({ State, Availability, Conditions }) {
+  if (State !== 'ready') return tag(State, State === 'down' ? 'bad' : 'warn');
+  if (Conditions.length) return tag('impaired', 'warn');
+  return Availability === 'active' ? tag('ready') : tag(Availability, 'idle');
+}
+
+/** @type {(node: ClusterNode, host?: HostLoad) => VNode} */
+const card = (node, host) =>
+  h('a.card', { key: node.ID, href: href('nodes', node.ID) },
+    h('div.between', {}, h('b', {}, node.Name), nodeState(node)),
+    h('p.soft', {}, `${node.Role} · ${count(node.Tasks, 'task')}`),
+    METERS.map((name) => h('div.meter', {}, name,
+      h('span.track', {}, host && h('span', { class: host[name] > 0.9 ? 'warn' : 'ok', style: { width: `${host[name] * 100}%` } })),
+      h('span.number', {}, host ? percent(host[name]) : '–'))));
+
+/** @param {Cluster} cluster @param {Usage} [usage] */
+function nodeTable(cluster, usage) {
+  /** @type {Column<ClusterNode>[]} */
+  const columns = [
+    { head: 'Node', cell: ({ ID, Name }) => h('a.name', { href: href('nodes', ID) }, Name) },
+    { head: 'State', cell: nodeState },
+    { head: 'Role', cell: ({ Role }) => Role },
+    { head: 'Address', class: 'soft wide', cell: ({ Address }) => Address },
+    { head: 'Version', class: 'soft wide', cell: ({ Version }) => Version },
+    { head: 'Tasks', class: 'number', cell: ({ Tasks }) => Tasks },
+  ];
+  for (const head of METERS) {
+    columns.push({ head, class: 'number wide', cell: ({ ID }) => (usage?.Hosts[ID] ? percent(usage.Hosts[ID][head]) : '–') });
+  }
+  return table('Nodes', columns, cluster.Nodes, 'No nodes.');
+}
+
+/** @type {(cluster: Cluster, usage?: Usage) => VNode} */
+export const nodeList = (cluster, usage) => panel('Nodes', null, cluster.Nodes.length > CARDS_MAX
+  ? nodeTable(cluster, usage)
+  : h('div.cards', {}, cluster.Nodes.map((node) => card(node, usage?.Hosts[node.ID]))));
+
+/** @param {Cluster} cluster @param {string} [id] */
+export function nodes(cluster, id) {
+  if (id) return nodeScreen(cluster, id);
+  const voters = cluster.Nodes.filter((node) => node.Reachable !== null);
+  const spare = voters.filter((node) => node.Reachable).length - Math.floor(voters.length / 2) - 1;
+  return [
+    heading('Nodes', `${count(voters.length, 'manager')}; changes go on if ${spare > 0 ? `at most ${spare} more` : 'none'} of them ${spare > 1 ? 'fail' : 'fails'}`),
+    h('div.panel', {}, nodeTable(cluster, loadUsage().value)),
+  ];
+}
+
+/** @param {Cluster} cluster @param {string} id */
+function nodeScreen(cluster, id) {
+  const node = cluster.Nodes.find((one) => one.ID === id);
+  if (!node) return heading('No such node', 'It may have been removed.');
+  const { drain, activate, retire } = nodeChanges(cluster, node);
+  return [
+    heading(node.Name, [nodeState(node), ` ${node.Role} · ${node.Address} · ${count(node.Cores, 'core')} · ${bytes(node.Memory)}`],
+      node.Availability !== 'active' && changeButton(activate), node.Availability !== 'drain' && changeButton(drain),
+      node.State === 'down' && changeButton(retire, 'danger')),
+    explanation('node', node), charts(loadUsage(`node=${id}`)), taskPanel(cluster, `node=${id}`),
+    panel('Volumes', null, volumeTable(cluster, id)),
+    panel('Events', null, eventTable((event) => event.Actor.ID === id)),
+    panel('Details', null, pairs([
+      ['ID', id], ['Version', node.Version], ['Certificate', node.Certificate],
+      ['Labels', Object.entries(node.Labels).map((pair) => pair.join('=')).join('\n')],
+    ])),
+  ];
+}

@@ -1,0 +1,54 @@
+// The first screen.
+
+import { alertList, findAlerts } from './alerts.js';
+import { changeButton, remove } from './changes.js';
+import { charts, loadUsage } from './charts.js';
+import { h } from './dom.js';
+import { bytes, count, href, rounded } from './format.js';
+import { nodeList } from './nodes.js';
+import { use } from './store.js';
+import { table } from './table.js';
+import { filterField, heading, panel, school, serviceState } from './widgets.js';
+
+/** @param {Cluster} cluster */
+export function overview(cluster, trouble = '') {
+  const usage = loadUsage();
+  const alerts = findAlerts(cluster, usage.value);
+  const tasks = cluster.Services.reduce((sum, service) => sum + service.Running, 0);
+  const title = alerts.length ? `${count(alerts.length, 'thing')} need${alerts.length > 1 ? '' : 's'} you` : 'Nothing needs you';
+  return [
+    heading(trouble || title, `${count(cluster.Services.length, 'service')} with ${count(tasks, 'running task')} on ${count(cluster.Nodes.length, 'node')}`,
+      h('a.button', { href: '#/deploy' }, 'Deploy a Compose file')),
+    alertList(alerts), charts(usage), services(cluster, usage.value), nodeList(cluster, usage.value),
+  ];
+}
+
+/** @param {Cluster} cluster @param {Usage} [usage] */
+function services(cluster, usage) {
+  const filter = use('service filter', { query: '' });
+  const query = filter.query.toLowerCase();
+  const found = cluster.Services.filter(({ Name, Image }) => `${Name} ${Image}`.toLowerCase().includes(query));
+  const rows = [...Map.groupBy(found, (service) => service.Stack)].flatMap(([stack, members]) =>
+    [{ ID: `stack ${stack}`, banner: () => banner(stack, members) }, ...members]);
+  /** @type {(head: string, index: number, text: (value: number) => string) => Column<Service>} */
+  const figure = (head, index, text) => ({
+    head, class: 'number wide', cell: ({ ID }) => (usage?.Usage.Services[ID] ? text(usage.Usage.Services[ID][index]) : '–'),
+  });
+  /** @type {Column<Service>[]} */
+  const columns = [
+    { head: 'Service', cell: ({ Name }) => h('a.name', { href: href('services', Name) }, Name) },
+    { head: 'State', class: 'narrow', cell: serviceState },
+    { head: 'Tasks', class: 'school', cell: school },
+    { head: 'Image', class: 'soft wide', cell: ({ Image }) => Image },
+    { head: 'Ports', class: 'number wide', cell: ({ Ports }) => Ports.slice(0, 2).join(', ') + (Ports.length > 2 ? ', …' : '') },
+    figure('Connections/s', 2, rounded), figure('Cores', 0, rounded), figure('Memory', 1, bytes),
+  ];
+  return panel('Services', filterField('Filter services', filter),
+    table('Services', columns, rows, query ? 'No service has this in its name or image.' : 'No services yet. Deploy a Compose file to begin.'));
+}
+
+/** @type {(stack: string, members: Service[]) => Child} */
+const banner = (stack, members) => [
+  h('b', {}, stack || 'Without a stack'), h('small', {}, count(members.length, 'service')),
+  stack && changeButton(remove('stack', stack, 'All services, networks, secrets and configs of this stack go; volumes stay.'), 'quiet'),
+];

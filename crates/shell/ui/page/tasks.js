@@ -1,0 +1,54 @@
+// Tasks, and the daemon's explanations.
+
+import { h } from './dom.js';
+import { ago, byName, href, moment } from './format.js';
+import { load, use } from './store.js';
+import { table } from './table.js';
+import { command, filterField, loaded, nodeLink, panel, prose, tag } from './widgets.js';
+
+/** @param {Task} task */
+const hasFailed = ({ State }) => State === 'failed' || State === 'rejected';
+
+/**
+ * Slots in trouble come first, and the history last. Only a service's list shows whether a slot has got over a failure.
+ * @param {Task[]} tasks @param {boolean} isOfService
+ */
+function sort(tasks, isOfService) {
+  const sound = new Set(tasks.filter((task) => task.Active && task.State === 'running').map((task) => task.Name));
+  const rank = (/** @type {Task} */ task) => (!sound.has(task.Name) && (task.Active || (isOfService && hasFailed(task))) ? 0 : task.Active ? 1 : 2);
+  tasks.sort((a, b) => rank(a) - rank(b) || byName(a, b) || b.Since - a.Since);
+}
+
+/** @type {(scope: string) => Remote<Task[]>} */
+export const loadTasks = (scope) => load(`/shoal/overview/tasks?${scope}`, { prepare: (tasks) => sort(tasks, scope.startsWith('service')) });
+
+/** @param {Cluster} cluster @param {string} scope */
+export function taskPanel(cluster, scope) {
+  const filter = use(`task filter ${scope}`, { query: '' });
+  const query = filter.query.toLowerCase();
+  /** @type {(task: Task, tab: string, label: string) => Child} */
+  const link = ({ ID, Name }, tab, label) =>
+    h('a', { href: href('services', Name.replace(/\.[^.]*$/, ''), tab, ID), 'aria-label': `${label} of ${Name}` }, label);
+  /** @type {Column<Task>[]} */
+  const columns = [
+    { head: 'Task', cell: ({ Name, Active }) => h(Active ? 'span.name' : 'span.soft', {}, Name) },
+    { head: 'State', class: 'narrow', cell: (task) => tag(task.State, hasFailed(task) ? 'bad' : !task.Active ? 'idle' : task.State === 'running' ? '' : 'warn') },
+    { head: 'Node', class: 'narrow wide', cell: ({ Node }) => nodeLink(cluster, Node) },
+    { head: 'Since', class: 'narrow soft wide', cell: ({ Since }) => h('span', { title: moment(Since) }, ago(cluster.Now - Since)) },
+    { head: 'Why', class: 'text', cell: ({ Why }) => Why },
+    { head: 'Open', class: 'narrow links', cell: (task) => [task.Node && link(task, 'logs', 'Log'), task.State === 'running' && link(task, 'shell', 'Shell')] },
+  ];
+  const matches = (/** @type {Task} */ { Name, State, Why }) => `${Name} ${State} ${Why}`.toLowerCase().includes(query);
+  return panel('Tasks', filterField('Filter tasks', filter),
+    loaded(loadTasks(scope), (tasks) => table('Tasks', columns, query ? tasks.filter(matches) : tasks, 'No tasks.')));
+}
+
+/** @param {string} kind @param {Named} object */
+export function explanation(kind, { ID, Name }) {
+  /** @type {Remote<{ Lines: string[] }>} */
+  const answer = load(`/shoal/explain/${kind}/${ID}`);
+  const localTimes = (/** @type {string} */ line) =>
+    line.replace(/\d{4}-\d\d-\d\dT[\d:.]+Z/g, (time) => (Date.parse(time) ? moment(Date.parse(time)) : time));
+  return panel('Explanation', command(['explain', kind, Name]), loaded(answer, ({ Lines }) =>
+    h('div.explanation', {}, Lines.map((line) => (line.startsWith('  ') ? h('pre', {}, line.slice(2)) : h('p', {}, prose(localTimes(line))))))));
+}

@@ -1,0 +1,43 @@
+// The daemon's answers, as api/src/routes/cluster/overview.rs and survey.rs write them.
+
+interface Cluster { Now: number; Services: Service[]; Nodes: ClusterNode[]; Networks: Network[]; Files: DataFile[] }
+interface Named { ID: string; Name: string }
+interface Reason { Code: string; Message: string; Count: number }
+
+interface Service extends Named {
+  Stack: string; Image: string; Mode: string; Update: string;
+  Replicas: number | null; Running: number; Desired: number; Completed: number | null;
+  Stopped: boolean; HasPrevious: boolean; TemplateChanged: boolean;
+  Reasons: Reason[]; Ports: number[]; Volumes: string[]; Files: string[];
+}
+
+interface ClusterNode extends Named {
+  Role: string; Reachable: boolean | null; State: string; Message: string; Since: number; Availability: string;
+  Address: string; Version: string; Cores: number; Memory: number; Labels: Record<string, string>;
+  Tasks: number; Certificate: string; Conditions: { Code: number; Message: string }[];
+}
+
+interface Network extends Named { Driver: string; Ingress: boolean; Encrypted: boolean; Subnets: string[]; Services: string[] }
+interface DataFile extends Named { Kind: string; Updated: number }
+interface Task extends Named { Node: string | null; State: string; Active: boolean; Since: number; Why: string }
+interface Volumes { Nodes: Record<string, { Name: string; Created: number; InUse: boolean }[]>; Missing: string[] }
+
+type Load = [cores: number, memory: number, connections: number, traffic: number];
+interface HostLoad { Processor: number; Memory: number; Disk: number }
+interface Usage {
+  Usage: { StepMs: number; LastMs: number; Points: (Load | null)[]; Services: Record<string, Load> };
+  Hosts: Record<string, HostLoad>;
+  Missing: string[];
+}
+
+interface ClusterEvent {
+  Type: string; Action: string; timeNano: number; Actor: { ID: string; Attributes: Record<string, string> };
+}
+
+// The page's own.
+
+interface VNode { tag: string; props: Record<string, any>; children: Child[] }
+type Child = VNode | string | number | false | null | undefined | Child[];
+interface Remote<T> { value?: T; error?: string; headers?: Headers }
+interface Column<T> { head: string; cell: (row: T) => Child; class?: string }
+interface Run { output: string; code: number | null }

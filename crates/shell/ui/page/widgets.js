@@ -1,0 +1,87 @@
+// Small parts that several screens share.
+
+import { session } from './api.js';
+import { h } from './dom.js';
+import { href, number, quoted } from './format.js';
+import { update } from './store.js';
+
+/** @type {(title: string, note: Child, ...actions: Child[]) => VNode} */
+export const heading = (title, note, ...actions) =>
+  h('div.heading', {}, h('div', {}, h('h1', {}, title), h('p.soft', {}, note)), h('div.actions', {}, actions));
+
+/** @type {(title: string, tools: Child, ...content: Child[]) => VNode} */
+export const panel = (title, tools, ...content) =>
+  h('section.panel', { key: title }, h('div.bar', {}, h('h2', {}, title), tools), content);
+
+/** @type {(text: string, tone?: string) => VNode} */
+export const tag = (text, tone) => h('span.tag', { class: tone }, text);
+/** @param {Child} text */
+export const note = (text) => h('p.note', {}, text);
+/** @param {string | undefined | false} text */
+export const warning = (text) => text && h('p.warning', { role: 'alert' }, prose(text));
+/** @param {string[] | undefined} nodes */
+export const withoutNodes = (nodes) =>
+  nodes?.[0] && note(`Not included: node ${nodes[0]}${nodes.length > 1 ? `, and ${nodes.length - 1} more` : ''}.`);
+
+/** The daemon puts commands in backticks. @param {string} text */
+export const prose = (text) => text.split(/`([^`]+)`/).map((part, index) => (index % 2 ? h('code', {}, part) : part));
+
+/** @type {<T>(remote: Remote<T>, view: (value: T) => Child) => Child} */
+export const loaded = ({ value, error }, view) =>
+  [warning(error), value ? view(value) : !error && h('p.note', { 'aria-busy': 'true' }, 'Loading…')];
+
+/** @param {string[]} words */
+export const commandLine = (words) => `${session.prefix} ${words.map(quoted).join(' ')}`;
+/** @param {string[]} words */
+export const command = (words) => h('code.command', {}, commandLine(words));
+
+/** Props that tie a field to `state[name]`. @type {<T extends object>(state: T, name: keyof T) => object} */
+export const bound = (state, name) => {
+  const property = typeof state[name] === 'boolean' ? 'checked' : 'value';
+  const oninput = (/** @type {any} */ event) => update(state, /** @type {any} */ ({ [name]: event.target[property] }));
+  return { [property]: state[name], oninput };
+};
+
+/** @type {(label: string, state: { query: string }) => VNode} */
+export const filterField = (label, state) =>
+  h('input', { type: 'search', placeholder: label, 'aria-label': label, ...bound(state, 'query') });
+
+/** @param {[string, Child][]} rows */
+export const pairs = (rows) => h('dl', {}, rows.map(([name, value]) => value && [h('dt', {}, name), h('dd', {}, value)]));
+
+/** @param {string[]} names */
+export const serviceLinks = (names) => [
+  names.slice(0, 3).map((name, index) => [index > 0 && ', ', h('a', { href: href('services', name) }, name)]),
+  names.length > 3 && ` +${names.length - 3}`,
+];
+
+/** @type {(cluster: Cluster, id: string | null) => Child} */
+export function nodeLink(cluster, id) {
+  const node = cluster.Nodes.find((one) => one.ID === id);
+  return node && h('a', { href: href('nodes', node.ID) }, node.Name);
+}
+
+/** A fish for each task: green swims, grey waits, red is upside down. @param {Service} service */
+export function school({ Running, Desired, Completed, Reasons }) {
+  if (Completed !== null) return `${Running} running, ${Completed} done`;
+  const absent = Math.max(Desired - Running, 0);
+  const failing = Math.min(Reasons.find((reason) => reason.Code === 'task-failing')?.Count ?? 0, absent);
+  const scale = Math.min(1, 6 / (Running + absent));
+  const groups = Object.entries({ ok: Running, idle: absent - failing, bad: failing }).map(
+    ([tone, amount]) => amount > 0 && h('span.fish', { class: tone, style: { width: `${Math.ceil(amount * scale) * 20}px` } }),
+  );
+  return [h('span.tally', {}, `${number(Running)}/${number(Desired)}`), h('span.wide', {}, groups)];
+}
+
+/** @param {Service} service */
+export function serviceState({ Stopped, Reasons, Update, Running, Desired, Completed }) {
+  if (Stopped) return tag('stopped', 'idle');
+  if (Reasons.some((reason) => reason.Code === 'task-failing')) return tag('failing', 'bad');
+  if (Update.endsWith('paused')) return tag('paused', 'bad');
+  if (Reasons.length) return tag(Running < Desired ? 'waiting' : 'impaired', 'warn');
+  if (Update === 'updating') return tag('updating', 'warn');
+  if (Update === 'rollback_started') return tag('rolling back', 'warn');
+  if (Completed !== null) return tag('job', 'idle');
+  if (Running < Desired) return tag('starting', 'warn');
+  return Desired ? tag('running') : tag('no tasks', 'idle');
+}

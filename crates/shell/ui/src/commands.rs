@@ -1,0 +1,147 @@
+//! Commands that the page runs.
+//!
+//! Owns: the list of those that it may run, their processes and their output.
+//! Does not know: what they do. Invariant: a command goes on when its page is closed, so that no
+//! deploy stops half way.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tokio::process::{Child, Command};
+use tokio::task::JoinSet;
+use types::{ErrorCode, Fault};
+
+use crate::{lock, unavailable};
+
+/// The program `shoal`, and the value of its `--host`.
+pub struct Program {
+    pub path: PathBuf,
+    pub host: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Invocation {
+    words: Vec<String>,
+    input: String,
+}
+
+#[derive(Default)]
+pub(crate) struct Commands {
+    runs: BTreeMap<u64, Arc<Mutex<Run>>>,
+    running: JoinSet<()>,
+}
+
+#[derive(Default)]
+struct Run {
+    output: Vec<u8>,
+    code: Option<i32>,
+}
+
+/// `_` stands for a word that is no option.
+const ALLOWED: &[&str] = &[
+    "service scale _",
+    "service restart _",
+    "service rollback _",
+    "service start _",
+    "service rm _",
+    "node update --availability _ _",
+    "node demote _",
+    "node rm _",
+    "network rm _",
+    "secret rm _",
+    "config rm _",
+    "stack rm _",
+    "stack diff -c - _",
+    "stack deploy -c - _",
+];
+const DEPLOY_FLAGS: [&str; 2] = ["--prune", "--with-registry-auth"];
+
+impl Commands {
+    /// Starts a command, and returns its number.
+    pub(crate) fn start(&mut self, program: &Program, asked: Invocation) -> Result<u64, Fault> {
+        if !is_allowed(&asked.words) {
+            let message = format!("`{}` is no command of the page", asked.words.join(" "));
+            return Err(Fault::invalid("words", message));
+        }
+        while self.running.try_join_next().is_some() {}
+        if self.running.len() >= RUNNING_MAX {
+            let message = format!("{RUNNING_MAX} commands are running: wait for one to end");
+            return Err(Fault::new(ErrorCode::Unavailable, message));
+        }
+        let mut command = Command::new(&program.path);
+        command.args(["--host", &program.host]).args(&asked.words).kill_on_drop(true);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let (child, run) = (command.spawn().map_err(unavailable)?, Arc::default());
+        self.running.spawn(supervise(child, asked.input, Arc::clone(&run)));
+        let number = self.runs.last_key_value().map_or(1, |(last, _)| last + 1);
+        self.runs.retain(|old, run| old + ENDED_KEPT > number || lock(run).code.is_none());
+        self.runs.insert(number, run);
+        Ok(number)
+    }
+
+    /// The output so far, and the exit code once there is one.
+    pub(crate) fn status(&self, number: &str) -> Option<Json> {
+        let run = lock(self.runs.get(&number.parse().ok()?)?);
+        Some(json!({ "output": String::from_utf8_lossy(&run.output), "code": run.code }))
+    }
+}
+
+fn is_allowed(words: &[String]) -> bool {
+    let flags = words.iter().rev().take_while(|word| DEPLOY_FLAGS.contains(&word.as_str())).count();
+    let words = &words[..words.len() - flags];
+    let fits = |(wanted, word): (&str, &String)| match wanted {
+        "_" => !word.starts_with('-'),
+        _ => wanted == word,
+    };
+    let mut patterns = ALLOWED.iter().map(|pattern| pattern.split(' '));
+    patterns.any(|pattern| pattern.clone().count() == words.len() && pattern.zip(words).all(fits))
+}
+
+async fn supervise(mut child: Child, input: String, run: Arc<Mutex<Run>>) {
+    let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+    // A command that does not read its input says why by itself.
+    let feed = async { stdin?.write_all(input.as_bytes()).await.ok() };
+    let all = async { tokio::join!(child.wait(), feed, keep(stdout, &run), keep(stderr, &run)).0 };
+    let ended = tokio::time::timeout(RUN_LIMIT, all).await;
+    let mut run = lock(&run);
+    if ended.is_err() {
+        run.output.extend(b"\nNot done after 15 minutes. The cluster goes on trying.\n");
+    }
+    run.code = Some(ended.ok().and_then(|status| status.ok()?.code()).unwrap_or(1));
+}
+
+async fn keep(pipe: Option<impl AsyncRead + Unpin>, run: &Mutex<Run>) {
+    let (Some(mut pipe), mut buffer) = (pipe, [0; 4_096]) else { return };
+    while let Ok(count @ 1..) = pipe.read(&mut buffer).await {
+        let output = &mut lock(run).output;
+        output.extend(&buffer[..count]);
+        output.drain(..output.len().saturating_sub(OUTPUT_BYTES_MAX));
+    }
+}
+
+const RUNNING_MAX: usize = 16;
+const ENDED_KEPT: u64 = 32;
+const OUTPUT_BYTES_MAX: usize = 1 << 20;
+/// A command waits for its service, which may never find a node.
+const RUN_LIMIT: Duration = Duration::from_secs(15 * 60);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_listed_commands_run_and_no_name_becomes_an_option() {
+        let allowed = |line: &str| is_allowed(&line.split(' ').map(Into::into).collect::<Vec<_>>());
+        assert!(allowed("service scale web=3") && allowed("stack deploy -c - shop --prune"));
+        for line in ["", "--prune", "swarm leave", "node rm --force", "service rm a b"] {
+            assert!(!allowed(line), "{line}");
+        }
+    }
+}

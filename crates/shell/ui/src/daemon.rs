@@ -1,0 +1,110 @@
+//! Requests to the daemon.
+//!
+//! Owns: idle connections, of which each may have cost a login through ssh.
+//! Does not know: how one is made. Invariant: no header of the browser reaches the daemon.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use bytes::Bytes;
+use engine::{Answer, Body, HijackedStream, Line};
+use futures::future::BoxFuture;
+use http::{Request, Response, header};
+use serde_json::Value as Json;
+use types::{ErrorCode, Fault};
+
+use crate::{lock, unavailable};
+
+/// Opens a connection to the daemon, or says why there is none.
+pub type Dialer = Box<dyn Fn() -> BoxFuture<'static, Result<Line, String>> + Send + Sync>;
+
+pub(crate) struct Daemon {
+    dialer: Dialer,
+    idle: Mutex<Vec<Line>>,
+}
+
+impl Daemon {
+    pub(crate) fn new(dialer: Dialer) -> Self {
+        Self { dialer, idle: Mutex::default() }
+    }
+
+    /// The whole answer to a `GET`, or to a `POST` of the body. A refusal is an error.
+    pub(crate) async fn ask(
+        &self,
+        path: &str,
+        body: Option<Json>,
+    ) -> Result<Response<Bytes>, Fault> {
+        in_time(async {
+            let mut line = self.line().await?;
+            let answer = line.send(request(path, body)?).await;
+            let answer = read(answer.map_err(|unsent| unavailable(unsent.error))?).await;
+            let mut idle = lock(&self.idle);
+            if idle.len() < IDLE_MAX {
+                idle.push(line);
+            }
+            answer
+        })
+        .await
+    }
+
+    /// An answer without an end; its connection goes with it.
+    pub(crate) async fn follow(&self, path: &str) -> Answer {
+        in_time(async {
+            let answer = self.line().await?.send(request(path, None)?).await;
+            answer.map_err(|unsent| unavailable(unsent.error))
+        })
+        .await
+    }
+
+    pub(crate) async fn take_over(&self, path: &str, body: Json) -> Result<HijackedStream, Fault> {
+        in_time(async {
+            let mut line = self.line().await?;
+            let answer = line.take_over(request(path, Some(body))?).await;
+            match answer.map_err(|unsent| unavailable(unsent.error))? {
+                Ok((_, stream)) => Ok(stream),
+                Err(answer) => {
+                    read(answer).await?;
+                    Err(Fault::new(ErrorCode::Internal, "the daemon has kept the connection"))
+                }
+            }
+        })
+        .await
+    }
+
+    async fn line(&self) -> Result<Line, Fault> {
+        loop {
+            let Some(mut line) = lock(&self.idle).pop() else { break };
+            if line.ready().await {
+                return Ok(line);
+            }
+        }
+        (self.dialer)().await.map_err(|why| Fault::new(ErrorCode::Unavailable, why))
+    }
+}
+
+fn request(path: &str, body: Option<Json>) -> Result<Request<Body>, Fault> {
+    let request = match body {
+        Some(_) => Request::post(path).header(header::CONTENT_TYPE, "application/json"),
+        None => Request::get(path),
+    };
+    let body = body.map_or_else(Body::default, |body| engine::full(body.to_string()));
+    request.header(header::ACCEPT, "*/*").body(body).map_err(unavailable)
+}
+
+async fn read(answer: Response<Body>) -> Result<Response<Bytes>, Fault> {
+    let (head, body) = answer.into_parts();
+    let bytes = engine::whole(body).await?;
+    match head.status.is_success() {
+        true => Ok(Response::from_parts(head, bytes)),
+        false => Err(engine::fault_of(head.status, &bytes)),
+    }
+}
+
+pub(crate) async fn in_time<T>(work: impl Future<Output = Result<T, Fault>>) -> Result<T, Fault> {
+    let late = |_| Fault::new(ErrorCode::TimedOut, "the daemon does not answer");
+    tokio::time::timeout(ANSWER_LIMIT, work).await.map_err(late)?
+}
+
+/// As many as a browser opens.
+const IDLE_MAX: usize = 6;
+const ANSWER_LIMIT: Duration = Duration::from_secs(30);

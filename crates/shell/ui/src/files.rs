@@ -1,0 +1,46 @@
+//! The files of the page, which are in the binary.
+//!
+//! Owns: their paths and types. Does not know: their content.
+//! Invariant: a path holds the hash of all files, so a browser never mixes two releases.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::LazyLock;
+
+macro_rules! embedded {
+    ($($name:literal)*) => { &[$(($name, include_str!(concat!("../page/", $name)))),*] };
+}
+
+const FILES: &[(&str, &str)] = embedded!(
+    "alerts.js" "api.js" "app.js" "changes.js" "charts.js" "deploy.js" "dom.js" "events.js"
+    "format.js" "icon.svg" "logs.js" "nodes.js" "overview.js" "resources.js" "search.js"
+    "service.js" "shell.js" "spec.js" "store.js" "style.css" "table.js" "tasks.js" "widgets.js"
+);
+
+static FOLDER: LazyLock<String> = LazyLock::new(|| {
+    let mut hasher = DefaultHasher::new();
+    FILES.hash(&mut hasher);
+    format!("/{:016x}/", hasher.finish())
+});
+
+/// Names all modules, which a browser would otherwise find one import after the other.
+static INDEX: LazyLock<String> = LazyLock::new(|| {
+    let modules = FILES.iter().filter(|(name, _)| name.ends_with(".js"));
+    let links = modules.map(|(name, _)| format!("<link rel=\"modulepreload\" href=\"./{name}\">"));
+    let page = include_str!("../page/index.html");
+    page.replace("<!-- modules -->", &links.collect::<String>()).replace("./", &FOLDER)
+});
+
+/// Type and content of a file.
+pub(crate) fn find(path: &str) -> Option<(&'static str, &'static str)> {
+    if path == "/" {
+        return Some(("text/html; charset=utf-8", &INDEX));
+    }
+    let wanted = path.strip_prefix(&*FOLDER)?;
+    let (name, content) = FILES.iter().find(|(name, _)| *name == wanted)?;
+    let kind = match name.rsplit('.').next() {
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/javascript; charset=utf-8",
+    };
+    Some((kind, content))
+}

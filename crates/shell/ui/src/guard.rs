@@ -1,0 +1,138 @@
+//! The guard against other pages of the browser, and other users of the machine.
+//!
+//! Owns: the keys of links and the secrets of the session. Does not know: routes.
+//! Invariant: the cookie alone opens nothing. Browsers send it to every port of localhost, so a
+//! token that only the page's own origin can read must come with it.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use http::HeaderMap;
+use subtle::ConstantTimeEq;
+use types::{ErrorCode, Fault};
+
+pub(crate) struct Guard {
+    pub(crate) port: u16,
+    pub(crate) key: String,
+    /// For the browser's command line, which every user of the machine can read.
+    pub(crate) single_use_key: String,
+    is_spent: AtomicBool,
+    cookie: String,
+    token: String,
+}
+
+impl Guard {
+    pub(crate) fn new(port: u16) -> io::Result<Self> {
+        Ok(Self {
+            port,
+            key: secret()?,
+            single_use_key: secret()?,
+            is_spent: AtomicBool::new(false),
+            cookie: format!("__Host-shoal-{port}={}", secret()?),
+            token: secret()?,
+        })
+    }
+
+    /// Refuses a foreign name that was made to lead to this machine.
+    pub(crate) fn check_host(&self, headers: &HeaderMap) -> Result<(), Fault> {
+        let host = text(headers, "host");
+        match host.rsplit_once(':').unwrap_or((host, "80")) {
+            ("127.0.0.1" | "localhost", port) if port.parse() == Ok(self.port) => Ok(()),
+            _ => {
+                let message = format!("Host: this page is 127.0.0.1:{}", self.port);
+                Err(Fault::new(ErrorCode::PermissionDenied, message))
+            }
+        }
+    }
+
+    /// Trades the key of a link for the value of `Set-Cookie` and the token.
+    pub(crate) fn open_session(&self, headers: &HeaderMap) -> Result<(String, &str), Fault> {
+        check_origin(headers)?;
+        let key = text(headers, "shoal-key");
+        let is_valid = is_same(key, &self.key)
+            || is_same(key, &self.single_use_key) && !self.is_spent.swap(true, Ordering::SeqCst);
+        let cookie = format!("{}; Path=/; Secure; HttpOnly; SameSite=Strict", self.cookie);
+        is_valid.then_some((cookie, self.token.as_str())).ok_or_else(stranger)
+    }
+
+    pub(crate) fn check_session(&self, headers: &HeaderMap) -> Result<(), Fault> {
+        check_origin(headers)?;
+        // As bytes: cookies of other programs on localhost need not be ASCII.
+        let cookies = headers.get_all("cookie").iter();
+        let mut cookies = cookies.flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
+        let is_valid = cookies.any(|cookie| is_same(cookie.trim_ascii(), &self.cookie))
+            && is_same(text(headers, "shoal-token"), &self.token);
+        is_valid.then_some(()).ok_or_else(stranger)
+    }
+}
+
+fn check_origin(headers: &HeaderMap) -> Result<(), Fault> {
+    let foreign = || Fault::new(ErrorCode::PermissionDenied, "only the page itself may ask this");
+    (text(headers, "sec-fetch-site") == "same-origin").then_some(()).ok_or_else(foreign)
+}
+
+fn stranger() -> Fault {
+    Fault::new(ErrorCode::Unauthenticated, "open the link that `shoal ui` has printed")
+}
+
+pub(crate) fn text<'a>(headers: &'a HeaderMap, name: &str) -> &'a str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+fn is_same(given: impl AsRef<[u8]>, secret: &str) -> bool {
+    given.as_ref().ct_eq(secret.as_bytes()).into()
+}
+
+fn secret() -> io::Result<String> {
+    let bytes = ring::rand::generate::<[u8; 32]>(&ring::rand::SystemRandom::new());
+    Ok(URL_SAFE_NO_PAD.encode(bytes.map_err(|_| io::Error::other("no random numbers"))?.expose()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn headers(pairs: &[(&str, &str)]) -> HeaderMap {
+        pairs.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect()
+    }
+
+    #[test]
+    fn a_request_needs_host_origin_cookie_and_token() {
+        let guard = Guard::new(7_000).unwrap();
+        let cookies = format!("other=ä; {}", guard.cookie);
+        let good = headers(&[
+            ("host", "localhost:7000"),
+            ("sec-fetch-site", "same-origin"),
+            ("cookie", &cookies),
+            ("shoal-token", &guard.token),
+        ]);
+        let passes = |all: &HeaderMap| guard.check_host(all).and(guard.check_session(all)).is_ok();
+        assert!(passes(&good));
+        for (name, wrong) in [
+            ("host", "localhost.example:7000"),
+            ("host", "localhost:7001"),
+            ("sec-fetch-site", "same-site"),
+            ("cookie", "__Host-shoal-7000="),
+            ("shoal-token", &guard.key),
+        ] {
+            let mut bad = good.clone();
+            bad.insert(name, wrong.parse().unwrap());
+            assert!(!passes(&bad), "{name}: {wrong}");
+            bad.remove(name);
+            assert!(!passes(&bad), "without {name}");
+        }
+    }
+
+    #[test]
+    fn the_browsers_key_works_once_and_the_printed_one_again() {
+        let guard = Guard::new(7_000).unwrap();
+        let opens = |key: &str| {
+            let headers = headers(&[("sec-fetch-site", "same-origin"), ("shoal-key", key)]);
+            guard.open_session(&headers).is_ok()
+        };
+        let keys = ["", &guard.single_use_key, &guard.single_use_key, &guard.key, &guard.key];
+        assert_eq!(keys.map(opens), [false, true, false, true, true]);
+    }
+}

@@ -1,0 +1,184 @@
+//! Shells in containers.
+//!
+//! Owns: their start, keys in, frames out, and their end. Does not know: escape sequences.
+//! Invariant: a shell is hung up when its page leaves; an `exec` would outlive its connection.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use engine::object::Created;
+use engine::{Answer, HijackedStream, escaped};
+use serde::Deserialize;
+use serde_json::{Value as Json, json};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+use tokio_stream::wrappers::ReceiverStream;
+use types::{ErrorCode, Fault};
+
+use crate::daemon::{Daemon, in_time};
+use crate::screen::{Screen, Size};
+use crate::{lock, unavailable};
+
+#[derive(Default)]
+pub(crate) struct Shells {
+    /// By the id of the `exec`.
+    inputs: Mutex<BTreeMap<String, mpsc::Sender<Input>>>,
+    running: Mutex<JoinSet<()>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Opening {
+    task: String,
+    size: [u16; 2],
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Input {
+    keys: String,
+    size: Option<[u16; 2]>,
+    scroll: isize,
+}
+
+struct Shell {
+    daemon: Arc<Daemon>,
+    task: String,
+    id: String,
+    /// Inside the container.
+    pid: u32,
+    screen: Screen,
+    inputs: mpsc::Receiver<Input>,
+    frames: mpsc::Sender<Json>,
+}
+
+impl Shells {
+    /// Answers with a line for each frame, until the shell ends.
+    pub(crate) async fn open(
+        &self,
+        daemon: Arc<Daemon>,
+        Opening { task, size }: Opening,
+    ) -> Answer {
+        lock(&self.inputs).retain(|_, input| !input.is_closed());
+        if lock(&self.inputs).len() >= SHELLS_MAX {
+            let message = format!("{SHELLS_MAX} shells are open: close one");
+            return Err(Fault::new(ErrorCode::Unavailable, message));
+        }
+        let size = Size::fitted(size);
+        let exec = json!({
+            "AttachStdin": true, "AttachStdout": true, "AttachStderr": true, "Tty": true,
+            "Cmd": ["sh", "-c", START], "Env": ["TERM=xterm-256color"],
+            "ConsoleSize": [size.0, size.1],
+            // The default would hold back Ctrl+P, which shells use.
+            "DetachKeys": "ctrl-^,ctrl-],ctrl-^",
+        });
+        let id = create(&daemon, &task, exec).await?;
+        let start = json!({ "Tty": true, "ConsoleSize": [size.0, size.1] });
+        let mut stream =
+            BufReader::new(daemon.take_over(&format!("/exec/{id}/start"), start).await?);
+        let pid = in_time(read_pid(&mut stream)).await?;
+        let ((input, inputs), (frames, output)) = (mpsc::channel(16), mpsc::channel(1));
+        lock(&self.inputs).insert(id.clone(), input);
+        let shell = Shell { daemon, task, id, pid, screen: Screen::new(size), inputs, frames };
+        let mut running = lock(&self.running);
+        while running.try_join_next().is_some() {}
+        running.spawn(shell.run(stream));
+        Ok(engine::lines(ReceiverStream::new(output)))
+    }
+
+    pub(crate) async fn send(&self, id: &str, input: Input) -> Answer {
+        let ended = || Fault::new(ErrorCode::NotFound, "the shell has ended");
+        let shell = lock(&self.inputs).get(id).cloned().ok_or_else(ended)?;
+        in_time(async { shell.send(input).await.map_err(|_| ended()) }).await?;
+        Ok(engine::no_content())
+    }
+
+    /// Waits until the shells whose pages have left are hung up.
+    pub(crate) async fn join(&self) {
+        let mut running = std::mem::take(&mut *lock(&self.running));
+        while running.join_next().await.is_some() {}
+    }
+}
+
+impl Shell {
+    async fn run(mut self, stream: BufReader<HijackedStream>) {
+        let (mut reader, mut writer) = tokio::io::split(stream);
+        let (mut buffer, mut keys) = (vec![0; 16 << 10], Vec::new());
+        let (mut is_dirty, mut due, frames) = (true, Instant::now(), self.frames.clone());
+        loop {
+            let frames = &frames;
+            let slot = async move {
+                sleep_until(due).await;
+                frames.reserve().await
+            };
+            tokio::select! {
+                biased;
+                // A container that is gone has taken its shell along.
+                () = frames.closed() => return drop(self.hang_up().await),
+                Ok(slot) = slot, if is_dirty => {
+                    slot.send(self.frame());
+                    (is_dirty, due) = (false, Instant::now() + FRAME_PERIOD);
+                }
+                Some(input) = self.inputs.recv(), if keys.len() < KEYS_BYTES_MAX => {
+                    keys.extend(input.keys.bytes());
+                    self.adjust(&input).await;
+                    is_dirty = true;
+                }
+                Ok(count @ 1..) = writer.write(&keys), if !keys.is_empty() => {
+                    keys.drain(..count);
+                }
+                read = reader.read(&mut buffer) => {
+                    let Ok(count @ 1..) = read else { break };
+                    let replies = self.screen.write(&buffer[..count]);
+                    if keys.len() < KEYS_BYTES_MAX {
+                        keys.extend(replies.bytes());
+                    }
+                    is_dirty = true;
+                    // A program that writes without a pause must not hold up the other requests.
+                    tokio::task::yield_now().await;
+                }
+            }
+        }
+        let _ = frames.send(self.frame()).await;
+    }
+
+    fn frame(&self) -> Json {
+        json!({ "id": self.id, "screen": self.screen.frame() })
+    }
+
+    async fn adjust(&mut self, input: &Input) {
+        self.screen.scroll(if input.keys.is_empty() { input.scroll } else { isize::MIN });
+        let Some(size) = input.size.map(Size::fitted) else { return };
+        let path = format!("/exec/{}/resize?h={}&w={}", self.id, size.0, size.1);
+        if self.daemon.ask(&path, Some(json!({}))).await.is_ok() {
+            self.screen.resize(size);
+        }
+    }
+
+    async fn hang_up(&self) -> Result<(), Fault> {
+        let exec = json!({ "Cmd": ["sh", "-c", format!("kill -HUP {}", self.pid)] });
+        let path = format!("/exec/{}/start", create(&self.daemon, &self.task, exec).await?);
+        self.daemon.ask(&path, Some(json!({ "Detach": true }))).await.map(drop)
+    }
+}
+
+async fn create(daemon: &Daemon, task: &str, exec: Json) -> Result<String, Fault> {
+    let answer = daemon.ask(&format!("/containers/{}/exec", escaped(task)), Some(exec)).await?;
+    Ok(engine::read::<Created>(answer.body())?.id)
+}
+
+/// The first line is the pid, or the reason why no shell has started.
+async fn read_pid(stream: &mut BufReader<HijackedStream>) -> Result<u32, Fault> {
+    let mut line = String::new();
+    stream.take(1_024).read_line(&mut line).await.map_err(unavailable)?;
+    let message = format!("no shell has started: {}", line.trim());
+    line.trim().parse().map_err(|_| Fault::new(ErrorCode::FailedPrecondition, message))
+}
+
+const START: &str = "echo $$; command -v bash >/dev/null && exec bash; exec sh";
+const SHELLS_MAX: usize = 16;
+const KEYS_BYTES_MAX: usize = 64 << 10;
+const FRAME_PERIOD: Duration = Duration::from_millis(25);

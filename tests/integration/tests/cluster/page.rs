@@ -1,0 +1,65 @@
+//! The web page in Chromium, and the usage that it shows. `tests/page` has the browser's steps.
+
+use std::path::Path;
+use std::process::Command;
+
+use integration::{IMAGE, LONG, joined, program, wait_until};
+use serde_json::Value as Json;
+
+/// `SHOAL_PAGE` names another script: `long`, `measure` or `picture`.
+#[test]
+fn chromium_drives_the_page() {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../page");
+    assert!(Command::new(folder.join("tools")).status().unwrap().success());
+    let script = std::env::var("SHOAL_PAGE").unwrap_or_else(|_| "short".to_owned());
+    let lab = joined(1, 2).unwrap();
+    let sockets: Json =
+        lab.hosts().iter().map(|host| host.socket().display().to_string()).collect();
+    // In the host's namespace the browser reaches nothing but this cluster.
+    let mut command = Command::new("nsenter");
+    command.arg(format!("--net={}", lab.host(1).netns().display()));
+    command.args(["timeout", "20m", "node"]).arg(folder.join(script + ".mjs"));
+    command.env("SHOAL_BIN", program("shoal", "SHOAL_BIN", false).unwrap());
+    command.env("SOCKETS", sockets.to_string()).env("ADDRESS", lab.host(1).address());
+    let output = command.current_dir(lab.folder()).output().unwrap();
+    print!("{}", String::from_utf8_lossy(&output.stdout));
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
+fn usage_is_added_up_over_nodes_and_outlives_their_daemons() {
+    let lab = joined(1, 1).unwrap();
+    let (manager, worker) = (lab.host(1), lab.host(2));
+    let shoal = |line: &str| manager.shoal(&line.split(' ').collect::<Vec<_>>()).unwrap();
+    for options in ["web -p 8080:80 --constraint node.role==worker", "idle --mode global"] {
+        shoal(&format!("service create -d --name {options} {IMAGE}")).ok().unwrap();
+    }
+    manager.wait_for_running("web", 1, LONG).unwrap();
+    let peak = |service: &str, figure: usize| {
+        let report = shoal(&format!("service stats --format json {service}")).json().unwrap();
+        let points = report["Usage"]["Points"].as_array().unwrap();
+        assert_eq!((points.len(), report["Usage"]["StepMs"].as_u64()), (288, Some(300_000)));
+        points.iter().filter_map(|point| point[figure].as_f64()).fold(0., f64::max)
+    };
+    wait_until("all four figures", LONG, || {
+        manager.ask(manager.port_v4(8080))?;
+        Ok((0..4).all(|figure| peak("web", figure) > 0.) && peak("idle", 1) > 0.)
+    })
+    .unwrap();
+    assert_eq!(peak("idle", 2), 0., "nobody has connected to it");
+    let table = shoal("service stats").ok().unwrap();
+    assert!(
+        table.contains('█') && table.contains("\nidle ") && table.contains("\nweb "),
+        "{table}"
+    );
+    assert!(shoal("service stats nosuch").failure().unwrap().contains("nosuch"));
+    let refusal = worker.shoal(&["ui", "--no-browser"]).unwrap().failure().unwrap();
+    assert!(refusal.contains("manager"), "{refusal}");
+
+    worker.stop().unwrap();
+    let without = shoal("service stats web");
+    assert!(without.code == 0 && without.err.contains("without node h2"), "{without:?}");
+    worker.start().unwrap();
+    wait_until("the connections from before the restart", LONG, || Ok(peak("web", 2) > 0.))
+        .unwrap();
+}

@@ -1,0 +1,106 @@
+// A shop on the test's cluster, `shoal ui`, and Chromium before it.
+// tests/integration/tests/cluster/page.rs starts the scripts that use this.
+
+import assert from 'node:assert/strict';
+import { execFileSync, execSync, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { createRequire } from 'node:module';
+import { createInterface } from 'node:readline';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { fileURLToPath } from 'node:url';
+
+export const root = fileURLToPath(new URL('../../', import.meta.url));
+export const sockets = JSON.parse(process.env.SOCKETS);
+export const PASSWORD = 'never-on-the-page';
+const require = createRequire(`${root}target/page/`);
+const env = { ...process.env, PASSWORD, SHOAL_HOST: `unix://${sockets[0]}` };
+const PATIENCE_MS = 90_000;
+
+export const shoal = (line, ...more) =>
+  execFileSync(env.SHOAL_BIN, [...line.split(' '), ...more], { env, encoding: 'utf8', stdio: 'pipe' }).trim();
+
+export async function until(what, holds) {
+  for (const begun = Date.now(); !(await holds()); await sleep(200)) assert(Date.now() - begun < PATIENCE_MS, `waited in vain for ${what}`);
+}
+
+export function deployShop() {
+  execSync('mkdir -p image/bin && cp /bin/busybox image/bin && "$PWD/image/bin/busybox" --install image/bin && tar -C image -cf files.tar .');
+  shoal('import files.tar shop/app:2.14');
+  shoal('image save -o image.tar shop/app:2.14');
+  for (const socket of sockets.slice(1)) shoal('-H', `unix://${socket}`, 'image', 'load', '-i', 'image.tar');
+  shoal('stack deploy --resolve-image never --wait-timeout 2m shop -c', `${root}tests/page/shop.yml`);
+}
+
+export const breakCheckout = () => shoal('service update -d --env-add DATABASE=db-next shop_checkout');
+
+export const button = (scope, name) => scope.getByRole('button', { name, exact: true });
+export const link = (scope, name) => scope.getByRole('link', { name, exact: true }).first();
+export const see = (scope, text) => scope.getByText(text).first().waitFor();
+export const screenshot = (page, name) => page.screenshot({ path: `${root}target/test-logs/page/${name}.png`, fullPage: true, caret: 'initial' });
+
+export async function settled(page) {
+  await page.evaluate(async () => { for (const _ of [1, 2]) await new Promise(requestAnimationFrame); });
+  await until('the data', async () => (await page.locator('h1').count()) && !(await page.locator('[aria-busy]').count()));
+}
+
+export async function go(page, path) {
+  await page.evaluate((hash) => location.hash === hash || new Promise((done) => {
+    addEventListener('hashchange', done, { once: true });
+    location.hash = hash;
+  }), `#/${path}`);
+  await settled(page);
+}
+
+/** The paths of all screens, with a service and a node. */
+export const screens = (service) => Object.entries({
+  overview: '', node: `nodes/${shoal('node inspect -f {{.ID}} h3')}`,
+  ...Object.fromEntries(['nodes', 'networks', 'volumes', 'secrets', 'deploy'].map((name) => [name, name])),
+  ...Object.fromEntries(['tasks', 'logs', 'shell', 'events', 'change', 'settings'].map((tab) => [tab, `services/${service}/${tab}`])),
+});
+
+/** Keeps a picture; axe must find nothing, and nothing may stick out at the side. */
+export async function inspect(page, name) {
+  await settled(page);
+  await screenshot(page, name);
+  if (!(await page.evaluate(() => 'axe' in window))) await page.evaluate(require('axe-core').source);
+  const findings = await page.evaluate(async () => (await axe.run({ resultTypes: ['violations'], preload: false }))
+    .violations.map(({ id, nodes }) => `${id}: ${nodes[0].html} ${nodes[0].failureSummary}`));
+  assert.deepEqual(findings, [], name);
+  assert(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name} is too wide`);
+}
+
+/** Confirms the open dialog, which must show `command`, and waits for `result`. */
+export async function confirm(page, command, result) {
+  const dialog = page.getByRole('dialog');
+  await see(dialog.locator('.command'), command);
+  await dialog.locator('.primary').click();
+  await dialog.locator('.outcome:not(.soft)').waitFor();
+  assert.match(await dialog.innerText(), result);
+  await button(dialog, 'Close').click();
+  await page.locator('dialog').waitFor({ state: 'detached' });
+}
+
+/** Runs `steps` with an open page. An exception of the page, or a breach of its policy, fails them. */
+export async function drive(steps, command = [env.SHOAL_BIN, 'ui', '--no-browser']) {
+  const executablePath = execSync('command -v chromium', { encoding: 'utf8' }).trim();
+  const browser = await require('playwright-core').chromium.launch({ executablePath, args: ['--disable-gpu', '--no-proxy-server'] });
+  const server = spawn(command[0], command.slice(1), { env, stdio: ['ignore', 'pipe', 'inherit'] });
+  const page = await browser.newPage({ viewport: { width: 1280, height: 800 } });
+  const errors = [];
+  page.setDefaultTimeout(PATIENCE_MS);
+  page.on('pageerror', (error) => errors.push(error.stack));
+  page.on('console', (message) => /Content Security/.test(message.text()) && errors.push(message.text()));
+  try {
+    const [address] = await once(createInterface(server.stdout), 'line', { signal: AbortSignal.timeout(PATIENCE_MS) });
+    await page.goto(address);
+    await steps({ page, browser, address, server });
+    assert.deepEqual(errors, []);
+  } catch (error) {
+    console.error(...errors, await page.locator('body').innerText());
+    await screenshot(page, 'failure');
+    throw error;
+  } finally {
+    server.kill();
+    await browser.close();
+  }
+}
