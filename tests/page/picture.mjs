@@ -7,13 +7,13 @@ import { breakCheckout, button, deployShop, drive, root, see, settled, sockets }
 const mounted = 'exec 3<"$1" && mount -t tmpfs none /run && ln -s /proc/self/fd/3 /run/shoal && unset SHOAL_HOST && exec "$SHOAL_BIN" ui --no-browser';
 
 deployShop();
-for (let second = 0; second < 360; second++) {
-  const length = 14 + second / 25 + 7 * Math.sin(second / 22) + 3 * Math.sin(second / 6);
-  await Promise.all([sleep(1000), ...Array.from({ length }, async () => (await fetch(`http://${process.env.ADDRESS}:8080/`)).text())]);
-  if (second === 345) breakCheckout();
-}
 await drive(async ({ page }) => {
-  await page.setViewportSize({ width: 1200, height: 900 });
+  await page.setViewportSize({ width: 1200, height: 708 });
+  for (let second = 0; second < 360; second++) {
+    const length = 14 + second / 25 + 7 * Math.sin(second / 22) + 3 * Math.sin(second / 6);
+    await Promise.all([sleep(1000), ...Array.from({ length }, async () => (await fetch(`http://${process.env.ADDRESS}:8080/`)).text())]);
+    if (second === 345) breakCheckout();
+  }
   await button(page, 'Hour').click();
   await see(page, 'keeps ending');
   await settled(page);
