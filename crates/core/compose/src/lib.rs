@@ -5,6 +5,7 @@
 //! Invariant: the resolved model and its hashes equal those of `docker compose` 5.5, so that both
 //! tools manage one project. Every value knows its place in a file.
 
+mod build;
 mod canonical;
 mod check;
 pub mod container;
@@ -31,6 +32,7 @@ pub use node::{Node, Value};
 pub use project::{Project, Target};
 pub use render::hash;
 pub use short::split_words;
+pub use translate::ulimits;
 pub use translate::variables;
 
 /// Variables by name.

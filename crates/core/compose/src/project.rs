@@ -47,7 +47,7 @@ impl Project {
     /// The image of a service, or the name that a build gives it.
     #[must_use]
     pub fn image(&self, name: &str) -> String {
-        let image = self.root["services"][name]["image"].scalar();
+        let image = self.any_service(name)["image"].scalar();
         image.unwrap_or_else(|| format!("{}-{name}", self.name))
     }
 

@@ -55,9 +55,8 @@ pub fn service(project: &Project, name: &str, read: ReadFile<'_>) -> Result<Json
 
 fn container(project: &Project, service: &Node, read: ReadFile<'_>) -> Result<Json, Error> {
     if !service["image"].is_set() {
-        return Err(
-            service["build"].error("nodes build nothing: name an `image` that they can pull")
-        );
+        return Err(service["build"]
+            .error("a deploy builds nothing: name an `image` for `shoal compose build`"));
     }
     let entrypoint = &service["entrypoint"];
     let mut spec = translate::common(service, Target::Stack);

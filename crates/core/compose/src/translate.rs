@@ -71,7 +71,9 @@ pub(crate) fn nano_cpus(cpus: &Node) -> i64 {
     (cpus.float() * 1e9).round() as i64
 }
 
-pub(crate) fn ulimits(service: &Node) -> Json {
+/// The `ulimits` of a service or a build, in docker's JSON.
+#[must_use]
+pub fn ulimits(service: &Node) -> Json {
     let one = |(name, limit): (&str, &Node)| {
         let [soft, hard] = ["soft", "hard"].map(|key| limit.get(key).unwrap_or(limit).int());
         json!({ "Name": name, "Soft": soft, "Hard": hard })

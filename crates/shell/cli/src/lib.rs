@@ -5,6 +5,7 @@
 //! Invariant: a flag that is accepted has an effect; every other one is refused by its name.
 
 mod args;
+mod build;
 mod client;
 mod commands;
 mod complete;
@@ -128,7 +129,7 @@ fn instead_of(command: &str) -> Option<&'static str> {
         "pull" => "`shoal image pull NAME` does it",
         "load" | "save" | "tag" | "history" => "it is below `shoal image`",
         "rmi" => "`shoal image rm NAME` does it",
-        "build" => "another program does it; `shoal image load` takes the image",
+        "buildx" => "`shoal build` and `shoal builder` do it",
         _ => return None,
     })
 }
@@ -204,7 +205,7 @@ mod tests {
     #[test]
     fn commands_of_docker_point_to_what_is_there() {
         let build = Build { version: "0", commit: "0" };
-        for line in ["pull nginx", "images", "compose build"] {
+        for line in ["pull nginx", "images", "buildx build"] {
             let words = ["shoal"].into_iter().chain(line.split_whitespace());
             let error = command(build).try_get_matches_from(words).unwrap_err();
             let wrong = error.get(ContextKind::InvalidSubcommand).unwrap().to_string();

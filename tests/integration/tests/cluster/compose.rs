@@ -10,13 +10,13 @@ use integration::{Answer, Host, LONG, Lab, SHORT, booted, joined, program, wait_
 use serde_json::{Value, json};
 
 /// A project's folder, and the node that is asked.
-struct Site<'a> {
-    host: &'a Host,
-    dir: PathBuf,
+pub(crate) struct Site<'a> {
+    pub(crate) host: &'a Host,
+    pub(crate) dir: PathBuf,
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Tool {
+pub(crate) enum Tool {
     Shoal,
     Plugin,
 }
@@ -35,7 +35,7 @@ fn other_tool() -> Tool {
 
 impl<'a> Site<'a> {
     /// Gives every host the image `box:1`, which is busybox.
-    fn new(lab: &'a Lab) -> Self {
+    pub(crate) fn new(lab: &'a Lab) -> Self {
         let site = Self { host: lab.host(1), dir: lab.folder().join("shop") };
         let script = "mkdir -p bin shop/src && cp /bin/busybox bin && bin/busybox --install bin && \
                       tar cf box.tar bin";
@@ -57,11 +57,11 @@ impl<'a> Site<'a> {
         site
     }
 
-    fn write(&self, file: &str, text: &str) {
+    pub(crate) fn write(&self, file: &str, text: &str) {
         fs::write(self.dir.join(file), text).unwrap();
     }
 
-    fn command(&self, tool: Tool, line: &str) -> (PathBuf, Vec<String>) {
+    pub(crate) fn command(&self, tool: Tool, line: &str) -> (PathBuf, Vec<String>) {
         let (program, line) = match tool {
             Tool::Plugin => (PLUGIN.into(), line.strip_prefix("compose ").unwrap().to_owned()),
             Tool::Shoal => {
@@ -72,13 +72,13 @@ impl<'a> Site<'a> {
         (program, line.split(' ').map(str::to_owned).collect())
     }
 
-    fn ask(&self, tool: Tool, line: &str) -> Answer {
+    pub(crate) fn ask(&self, tool: Tool, line: &str) -> Answer {
         let (program, args) = self.command(tool, line);
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         self.host.docker_of(&program, &self.dir, &args).unwrap()
     }
 
-    fn shoal(&self, line: &str) -> String {
+    pub(crate) fn shoal(&self, line: &str) -> String {
         self.ask(Tool::Shoal, line).ok().expect(line).trim().to_owned()
     }
 

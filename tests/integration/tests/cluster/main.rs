@@ -9,6 +9,7 @@ mod all_killed;
 mod any_request;
 mod authority;
 mod bad_input;
+mod build_command;
 mod builds;
 mod callers;
 mod certificates;

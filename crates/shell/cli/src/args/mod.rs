@@ -11,8 +11,8 @@ pub(crate) mod task;
 use clap::{Parser, Subcommand};
 
 use crate::commands::{
-    compose, container, data, events, explain, image, inspect, login, network, node, service,
-    space, stack, swarm, system, ui, volume,
+    build, builder, compose, container, data, events, explain, image, inspect, login, network,
+    node, service, space, stack, swarm, system, ui, volume,
 };
 
 /// Runs containers on a cluster of hosts.
@@ -78,6 +78,11 @@ pub(crate) enum Command {
     /// Manage the images of this node
     #[command(subcommand)]
     Image(image::Command),
+    /// Build an image from a Dockerfile
+    Build(Box<build::Build>),
+    /// Manage the build cache of this node
+    #[command(subcommand)]
+    Builder(builder::Command),
     /// Manage the containers of this node
     #[command(subcommand)]
     Container(container::Command),

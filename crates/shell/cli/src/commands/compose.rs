@@ -3,6 +3,7 @@
 //! Owns: the commands, and choosing their project and services. Does not know: Compose's fields.
 //! Invariant: all state is in labels that `docker compose` has too, so both manage one project.
 
+mod build;
 mod config;
 mod context;
 mod control;
@@ -77,6 +78,10 @@ enum Command {
     Rm(control::Rm),
     /// Wait until containers end, and exit with the first code that is not 0
     Wait(Services),
+    /// Build the images of services
+    Build(build::Build),
+    /// Push the images of services that have `build`
+    Push(build::Push),
     /// Pull the images of services
     Pull(resources::Pull),
     /// List containers
@@ -97,7 +102,7 @@ enum Command {
     Run(enter::Run),
     /// Copy files between a service's containers and this host
     Cp(enter::Copy),
-    /// Copy changed files into containers, as `develop.watch` says
+    /// Copy changed files into containers or build anew, as `develop.watch` says
     Watch(watch::Watch),
     /// Check the files, and print them resolved
     Config(config::Config),
@@ -118,6 +123,8 @@ pub(super) async fn run(host: &Host, Compose { source, command }: Compose) -> Re
         Command::Unpause(services) => control::unpause(at, &services).await,
         Command::Rm(args) => control::rm(at, &args).await,
         Command::Wait(services) => control::wait(at, &services).await,
+        Command::Build(args) => build::build(at, &args).await,
+        Command::Push(args) => build::push(at, &args).await,
         Command::Pull(args) => resources::pull(at, &args).await,
         Command::Ps(args) => show::ps(at, &args).await,
         Command::Ls(args) => show::ls(host, &args).await,

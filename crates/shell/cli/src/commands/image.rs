@@ -39,6 +39,8 @@ use crate::output::{List, Row, human, row_of};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
+    /// Build an image from a Dockerfile
+    Build(Box<super::build::Build>),
     /// Load images from a tar archive (docker save or OCI) into this node
     Load(Load),
     /// Make an image of a tar archive of a file system
@@ -155,6 +157,7 @@ pub(crate) struct Rm {
 
 pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), CliError> {
     match command {
+        Command::Build(args) => super::build::run(daemon, *args).await,
         Command::Load(args) => load(daemon, &args).await,
         Command::Import(args) => import::run(daemon, &args).await,
         Command::Ls(args) => ls(daemon, &args).await,

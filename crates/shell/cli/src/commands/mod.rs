@@ -5,6 +5,8 @@
 //! Invariant: several names on one command line are all tried; the errors are printed at the end.
 
 mod authority;
+pub(crate) mod build;
+pub(crate) mod builder;
 pub(crate) mod compose;
 pub(crate) mod container;
 pub(crate) mod copy;
@@ -64,6 +66,10 @@ pub(crate) async fn run(build: Build, options: Global, command: Command) -> Resu
             space::prune(&mut client::connect(&host).await?, &args).await
         }
         Command::System(System::Stop) => space::stop(&mut client::connect(&host).await?).await,
+        Command::Build(args) => build::run(&mut client::connect(&host).await?, *args).await,
+        Command::Builder(command) => {
+            builder::run(&mut client::connect(&host).await?, command).await
+        }
         Command::Compose(command) => compose::run(&host, *command).await,
         Command::Ui(args) => ui::run(host, options.host, &args).await,
         Command::Stack(command) => stack::run(&host, command).await,

@@ -62,6 +62,21 @@ impl Board {
         })
     }
 
+    /// Leaves the lines as they are, so that other progress can follow; returns its kind.
+    pub(crate) fn make_way(&self) -> Progress {
+        let lines = self.lines.take();
+        lines.values().for_each(ProgressBar::abandon);
+        if self.screen.is_some() && !lines.is_empty() {
+            // The cursor stands at the end of the last line.
+            let _ = writeln!(std::io::stderr());
+        }
+        match self.screen {
+            Some(_) => Progress::Tty,
+            None if self.is_quiet => Progress::Quiet,
+            None => Progress::Plain,
+        }
+    }
+
     pub(crate) fn warn(&self, text: &str) {
         let print = || eprintln!("WARNING: {text}");
         self.screen.as_ref().map_or_else(print, |screen| screen.suspend(print));
@@ -95,11 +110,6 @@ impl Board {
 
 impl Drop for Board {
     fn drop(&mut self) {
-        let lines = self.lines.take();
-        lines.values().for_each(ProgressBar::abandon);
-        if self.screen.is_some() && !lines.is_empty() {
-            // The cursor stands at the end of the last line.
-            let _ = writeln!(std::io::stderr());
-        }
+        self.make_way();
     }
 }

@@ -150,6 +150,13 @@ impl Context<'_> {
         Ok(())
     }
 
+    /// The same project for one service alone.
+    pub(super) fn narrowed(&self, service: &str) -> Self {
+        let (project, chosen) = (self.project.clone(), [service.to_owned()].into());
+        let board = Board::new(self.board.make_way());
+        Self { host: self.host, idle: RefCell::default(), project, chosen, board }
+    }
+
     /// A connection that nobody else uses.
     pub(super) async fn daemon(&self) -> Result<Daemon, CliError> {
         let idle = self.idle.borrow_mut().pop();

@@ -10,6 +10,7 @@ use engine::escaped;
 use serde_json::{Value as Json, json};
 
 use super::context::{Container, Context, Order, each};
+use super::resources::ImagePolicy;
 use crate::error::CliError;
 use crate::project::{read_file, refuse};
 
@@ -27,18 +28,15 @@ pub(super) struct Policy {
     /// Remove containers of services that the files do not have any more
     #[arg(long)]
     remove_orphans: bool,
-    /// When to pull images, instead of `pull_policy`
-    #[arg(long, value_name = "WHEN", value_parser = ["always", "missing", "never"])]
-    pull: Option<String>,
+    #[command(flatten)]
+    pub(super) images: ImagePolicy,
     /// Number of containers of a service
     #[arg(long, value_name = "SERVICE=NUMBER", value_parser = parse_scale)]
     pub(super) scale: Vec<(String, u64)>,
     /// Seconds until a container that is stopped is killed
     #[arg(short, long, value_name = "SECONDS")]
     pub(super) timeout: Option<i64>,
-    // Scripts for docker have these two; both describe the only behaviour here.
-    #[arg(long, hide = true)]
-    no_build: bool,
+    // Scripts for docker have it; it describes the only behaviour here.
     #[arg(long, hide = true)]
     quiet_pull: bool,
 }
@@ -74,7 +72,7 @@ impl Context<'_> {
             Target::Containers,
             used.services().filter_map(fault).chain(unknown).collect(),
         )?;
-        self.ensure_images(policy.pull.as_deref()).await?;
+        self.ensure_images(&policy.images).await?;
         self.ensure_resources(&used).await?;
         let orphans = self.orphans().await?;
         if policy.remove_orphans {

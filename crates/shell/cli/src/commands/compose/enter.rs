@@ -97,6 +97,8 @@ pub(super) struct Run {
     #[arg(long)]
     use_aliases: bool,
     #[command(flatten)]
+    images: super::resources::ImagePolicy,
+    #[command(flatten)]
     program: Program,
 }
 
@@ -151,7 +153,8 @@ pub(super) async fn exec(
 
 pub(super) async fn run(at: Opener<'_>, args: &Run) -> Result<(), CliError> {
     let (program, service) = (&args.program, &args.program.words[0]);
-    let (mut context, policy) = (at.load(&program.words[..1])?, Policy::default());
+    let (mut context, mut policy) = (at.load(&program.words[..1])?, Policy::default());
+    policy.images = args.images.clone();
     override_service(&mut context, args)?;
     if !args.no_deps {
         context.add_dependencies()?;

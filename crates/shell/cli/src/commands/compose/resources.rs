@@ -1,19 +1,20 @@
 //! The images, networks and volumes that containers need.
 //!
-//! Owns: pull policies, and making networks and volumes. Does not know: containers' settings.
+//! Owns: when to pull or build, and making networks and volumes. Does not know: containers.
 //! Invariant: a volume is never replaced, and nothing of another project is changed.
 
-use std::collections::BTreeMap;
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 
 use compose::container::{self, label};
 use compose::{Node, Project};
 use engine::escaped;
 
-use super::Services;
+use super::build::Selection;
 use super::context::{Context, Opener, each};
+use crate::build::Overrides;
 use crate::commands::image;
 use crate::error::CliError;
-use crate::output::board::{Board, Progress};
 
 #[derive(clap::Args, Debug)]
 pub(super) struct Pull {
@@ -23,34 +24,36 @@ pub(super) struct Pull {
     /// Leave out services that have `build`
     #[arg(long)]
     ignore_buildable: bool,
-    /// Also those of the services that these depend on
-    #[arg(long)]
-    include_deps: bool,
     /// Which images to pull
     #[arg(long, default_value = "always", value_parser = ["always", "missing"])]
     policy: String,
-    /// Show no progress
-    #[arg(short, long)]
-    quiet: bool,
     #[command(flatten)]
-    services: Services,
+    selection: Selection,
+}
+
+#[derive(clap::Args, Clone, Debug, Default)]
+pub(super) struct ImagePolicy {
+    /// When to pull images, instead of `pull_policy`
+    #[arg(long, value_name = "WHEN", value_parser = ["always", "missing", "never"])]
+    pull: Option<String>,
+    /// Build images, also those that are there
+    #[arg(long)]
+    pub(super) build: bool,
+    /// Build no image, even if it is missing
+    #[arg(long, conflicts_with = "build")]
+    pub(super) no_build: bool,
 }
 
 pub(super) async fn pull(at: Opener<'_>, args: &Pull) -> Result<(), CliError> {
-    let mut context = at.load(&args.services.names)?;
-    if args.include_deps {
-        context.add_dependencies()?;
-    }
-    if args.quiet {
-        context.board = Board::new(Progress::Quiet);
-    }
+    let mut context = args.selection.load(at)?;
     context.chosen.retain(|name| {
         let service = &context.project.root["services"][name];
         let is_built = args.ignore_buildable && service["build"].is_given();
         let is_local = matches!(service["pull_policy"].text(), "never" | "build");
         service["image"].is_set() && !is_built && !is_local
     });
-    match context.ensure_images(Some(&args.policy)).await {
+    let policy = ImagePolicy { pull: Some(args.policy.clone()), build: false, no_build: true };
+    match context.ensure_images(&policy).await {
         Err(error) if args.ignore_pull_failures => context.board.warn(&error.message),
         result => result?,
     }
@@ -63,12 +66,18 @@ impl Context<'_> {
         Ok(found.and_then(|image| image["Id"].as_str().map(str::to_owned)))
     }
 
-    /// `policy` counts instead of each service's own.
-    pub(super) async fn ensure_images(&self, policy: Option<&str>) -> Result<(), CliError> {
+    /// Pulls images, and builds those that are asked for or that no registry gives.
+    pub(super) async fn ensure_images(&self, policy: &ImagePolicy) -> Result<(), CliError> {
+        let buildable = self.buildable().filter(|_| !policy.no_build);
+        let mut builds: Vec<&str> = buildable.collect();
+        let is_forced = |name: &str| {
+            policy.build
+                || policy.pull.is_none() && self.service(name)["pull_policy"].text() == "build"
+        };
         let mut images = BTreeMap::new();
         for name in &self.chosen {
             let service = self.service(name);
-            let policy = policy.unwrap_or(service["pull_policy"].text());
+            let policy = policy.pull.as_deref().unwrap_or(service["pull_policy"].text());
             let mounts =
                 service["volumes"].items().iter().filter(|one| one["type"].text() == "image");
             let hooks = service["pre_start"].items().iter().map(|hook| &hook["image"]);
@@ -77,10 +86,20 @@ impl Context<'_> {
             images
                 .extend(more.chain([self.project.image(name)]).map(|one| ((one, policy), service)));
         }
+        let wanted = RefCell::new(BTreeSet::new());
         each(images, async |((image, policy), service)| {
-            self.ensure_image(&image, policy, service).await
+            // Another service may be the one that builds this image.
+            let Some(maker) = builds.iter().find(|name| self.project.image(name) == image) else {
+                return self.ensure_image(&image, policy, service).await;
+            };
+            let is_built =
+                is_forced(maker) || self.ensure_image(&image, policy, service).await.is_err();
+            wanted.borrow_mut().extend(is_built.then_some(*maker));
+            Ok(())
         })
-        .await
+        .await?;
+        builds.retain(|name| wanted.borrow().contains(name));
+        self.build(builds, &Overrides::default()).await.map(drop)
     }
 
     async fn ensure_image(&self, name: &str, policy: &str, service: &Node) -> Result<(), CliError> {
@@ -102,7 +121,7 @@ impl Context<'_> {
         } else {
             Err(service.error(format!("this node has no image {name}")).into())
         };
-        let hint = "this version builds no images: build it elsewhere, then `shoal image load`";
+        let hint = "`shoal compose build` makes it";
         result.map_err(|error| if service["build"].is_given() { error.hint(hint) } else { error })
     }
 

@@ -20,7 +20,7 @@ use crate::error::CliError;
 #[derive(clap::Args, Debug, Default)]
 pub(super) struct Create {
     #[command(flatten)]
-    policy: Policy,
+    pub(super) policy: Policy,
     /// Leave out the services that these depend on
     #[arg(long)]
     no_deps: bool,
@@ -72,7 +72,7 @@ struct Foreground {
     #[arg(long)]
     attach_dependencies: bool,
     /// Copy changed files into containers, as `compose watch` does
-    #[arg(short, long)]
+    #[arg(short, long, conflicts_with = "no_build")]
     watch: bool,
 }
 
@@ -183,7 +183,11 @@ async fn foreground(context: &Context<'_>, args: &Up) -> Result<i32, CliError> {
     let run = async {
         start(context, args).await?;
         may_end.set(!options.watch);
-        if options.watch { watch::watch(context).await } else { std::future::pending().await }
+        if options.watch {
+            watch::watch(context, &args.create.policy).await
+        } else {
+            std::future::pending().await
+        }
     };
     let code = tokio::select! {
         biased;

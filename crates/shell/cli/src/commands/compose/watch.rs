@@ -1,6 +1,6 @@
 //! `compose watch`: changed files go into running containers.
 //!
-//! Owns: noticing changes, and the actions of `develop.watch`. Does not know: builds.
+//! Owns: noticing changes, and the actions of `develop.watch`. Does not know: Dockerfiles.
 //! Invariant: changes are found by comparing two scans, so none is lost while a sync goes on, and
 //! shared folders of virtual machines, which have no inotify, work too.
 
@@ -11,12 +11,15 @@ use std::time::{Duration, Instant};
 
 use compose::Node;
 use compose::container::InlineFile;
+use dockerfile::{Patterns, parse_ignore_file};
 use serde_json::json;
 
 use super::Services;
 use super::context::{Container, Context, Opener};
+use super::converge::Policy;
 use super::start::process;
 use super::up::Create;
+use crate::build::Overrides;
 use crate::error::CliError;
 
 #[derive(clap::Args, Debug)]
@@ -32,15 +35,17 @@ pub(super) struct Watch {
 type Scan = BTreeMap<PathBuf, ((i64, i64), u64, u32)>;
 
 pub(super) async fn run(at: Opener<'_>, args: &Watch) -> Result<(), CliError> {
-    let create = Create::of(args.services.names.clone());
+    let mut create = Create::of(args.services.names.clone());
     let mut context = create.load(at)?;
     check(&context)?;
+    // Files may have changed while nobody watched.
+    create.policy.images.build = true;
     if !args.no_up {
         create.perform(&context).await?;
         context.start().await?;
     }
     context.board = at.plain_board();
-    watch(&context).await
+    watch(&context, &create.policy).await
 }
 
 fn rules<'a>(context: &'a Context<'_>) -> impl Iterator<Item = (&'a String, &'a Node)> {
@@ -50,10 +55,10 @@ fn rules<'a>(context: &'a Context<'_>) -> impl Iterator<Item = (&'a String, &'a 
 }
 
 pub(super) fn check(context: &Context<'_>) -> Result<(), CliError> {
-    if let Some((_, rule)) = rules(context).find(|(_, rule)| rule["action"].text() == "rebuild") {
-        return Err(rule["action"]
-            .error("this version builds no images: write sync+restart")
-            .into());
+    for (name, rule) in rules(context) {
+        if is_rebuild(rule) && !context.service(name)["build"].is_given() {
+            return Err(rule["action"].error("rebuild needs a service with `build`").into());
+        }
     }
     rules(context)
         .next()
@@ -62,27 +67,58 @@ pub(super) fn check(context: &Context<'_>) -> Result<(), CliError> {
 }
 
 /// Goes on until it is interrupted.
-pub(super) async fn watch(context: &Context<'_>) -> Result<(), CliError> {
-    let first = |rule: &Node| if rule["initial_sync"].is_set() { Scan::new() } else { scan(rule) };
-    let mut known: Vec<Scan> = rules(context).map(|(_, rule)| first(rule)).collect();
+pub(super) async fn watch(context: &Context<'_>, policy: &Policy) -> Result<(), CliError> {
+    let filter = |(name, rule)| Filter::new(&context.service(String::as_str(name))["build"], rule);
+    let filters: Vec<Filter<'_>> = rules(context).map(filter).collect::<Result<_, _>>()?;
+    let first =
+        |one: &Filter<'_>| if one.rule["initial_sync"].is_set() { Scan::new() } else { one.scan() };
+    let mut known: Vec<Scan> = filters.iter().map(first).collect();
+    // The next change may mend what this one broke.
+    let warn = |error: CliError| context.board.warn(&error.message);
     context.board.done("watch", "Enabled");
     loop {
         let begun = Instant::now();
-        let scans: Vec<Scan> = rules(context).map(|(_, rule)| scan(rule)).collect();
+        let scans: Vec<Scan> = filters.iter().map(Filter::scan).collect();
         // A large tree takes at most a tenth of a core.
         let pause = SCAN_PERIOD.max(begun.elapsed() * 10);
-        for ((service, rule), (old, new)) in rules(context).zip(known.iter().zip(&scans)) {
-            let replicas = if old == new { Vec::new() } else { context.replicas(service).await? };
-            for one in &replicas {
-                // The next change may mend what this one broke.
-                if let Err(error) = act(context, one, rule, (old, new)).await {
-                    context.board.warn(&error.message);
-                }
+        let changed =
+            rules(context).zip(known.iter().zip(&scans)).filter(|(_, (old, new))| old != new);
+        let (mut builds, others): (Vec<_>, Vec<_>) =
+            changed.partition(|((_, rule), _)| is_rebuild(rule));
+        builds.dedup_by_key(|((service, _), _)| *service);
+        for ((service, _), _) in builds {
+            rebuild(&context.narrowed(service), policy).await.unwrap_or_else(warn);
+        }
+        for ((service, rule), scans) in others {
+            for one in &context.replicas(service).await? {
+                act(context, one, rule, scans).await.unwrap_or_else(warn);
             }
         }
         known = scans;
         tokio::time::sleep(pause).await;
     }
+}
+
+fn is_rebuild(rule: &Node) -> bool {
+    rule["action"].text() == "rebuild"
+}
+
+/// The old containers go on if the build fails.
+async fn rebuild(context: &Context<'_>, policy: &Policy) -> Result<(), CliError> {
+    let old = context.containers().await?;
+    context.build(context.buildable().collect(), &Overrides::default()).await?;
+    let mut replacing = Policy::default();
+    (replacing.scale, replacing.timeout) = (policy.scale.clone(), policy.timeout);
+    context.converge(&replacing, &[]).await?;
+    context.start().await?;
+    // Each saved file would leave an image behind. One that is still in use is refused, and stays.
+    for path in old.iter().map(|one| format!("/images/{}", one.0.image_id)) {
+        let image = context.find(&format!("{path}/json")).await?;
+        if image.is_some_and(|image| image["RepoTags"][0].is_null()) {
+            let _ = context.delete(&path).await;
+        }
+    }
+    Ok(())
 }
 
 async fn act(
@@ -135,49 +171,62 @@ fn relative(rule: &Node, file: &Path) -> String {
     file.strip_prefix(rule["path"].text()).unwrap_or(file).to_string_lossy().into_owned()
 }
 
-fn scan(rule: &Node) -> Scan {
-    let (mut all, mut open) = (Scan::new(), vec![PathBuf::from(rule["path"].text())]);
-    while let Some(path) = open.pop() {
-        let name = relative(rule, &path);
-        let is_ignored = rule["ignore"].texts().chain(NEVER).any(|pattern| matches(pattern, &name));
-        let Some(meta) = path.metadata().ok().filter(|_| name.is_empty() || !is_ignored) else {
-            continue;
-        };
-        let is_included = !rule["include"].is_set()
-            || rule["include"].texts().any(|pattern| matches(pattern, &name));
-        if meta.is_dir() && (name.is_empty() || !path.is_symlink()) {
-            open.extend(path.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()));
-        } else if meta.is_file() && is_included {
-            all.insert(path, ((meta.ctime(), meta.ctime_nsec()), meta.len(), meta.mode() & 0o777));
-        }
-    }
-    all
+/// The files that a rule is about.
+struct Filter<'a> {
+    rule: &'a Node,
+    ignored: Patterns,
+    included: Patterns,
+    /// The build's context, and the patterns of its ignore file.
+    context: (&'a Path, Patterns),
 }
 
-/// `true` if a pattern with `*`, `**` and `?` means the path, or a folder above it.
-fn matches(pattern: &str, path: &str) -> bool {
-    let pattern = compose::path::clean(pattern.trim_start_matches('/'));
-    let (mut rest, path) = (pattern.as_bytes(), path.as_bytes());
-    // The lengths of the path's beginnings that the pattern has matched so far.
-    let mut ends: Vec<bool> = (0..=path.len()).map(|at| at == 0).collect();
-    while !rest.is_empty() {
-        let length = [&b"**/"[..], b"**"]
-            .iter()
-            .find(|mark| rest.starts_with(mark))
-            .map_or(1, |mark| mark.len());
-        let (old, token) = (ends.clone(), &rest[..length]);
-        ends[0] &= token[0] == b'*';
-        for (at, byte) in path.iter().enumerate() {
-            ends[at + 1] = match token {
-                b"**/" => old[at + 1] || (*byte == b'/' && old[..=at].contains(&true)),
-                b"**" | b"*" => old[at + 1] || (ends[at] && (length == 2 || *byte != b'/')),
-                b"?" => old[at] && *byte != b'/',
-                _ => old[at] && token[0] == *byte,
-            };
-        }
-        rest = &rest[length..];
+impl<'a> Filter<'a> {
+    fn new(build: &'a Node, rule: &'a Node) -> Result<Self, compose::Error> {
+        let folder = Path::new(build["context"].text());
+        let names = [build["dockerfile"].text(), ""].map(|name| format!("{name}.dockerignore"));
+        let mut files = names.iter().filter(|_| build.is_given()).map(|name| folder.join(name));
+        let file = files.find_map(|path| std::fs::read_to_string(path).ok()).unwrap_or_default();
+        Ok(Self {
+            rule,
+            ignored: patterns(rule["ignore"].texts().chain(NEVER), &rule["ignore"])?,
+            included: patterns(rule["include"].texts(), &rule["include"])?,
+            context: (folder, patterns(file.lines(), build)?),
+        })
     }
-    (0..=path.len()).any(|at| ends[at] && path.get(at).is_none_or(|byte| *byte == b'/'))
+
+    fn scan(&self) -> Scan {
+        let (mut all, mut open) = (Scan::new(), vec![PathBuf::from(self.rule["path"].text())]);
+        while let Some(path) = open.pop() {
+            let (name, Ok(meta)) = (relative(self.rule, &path), path.metadata()) else { continue };
+            let fits = if meta.is_dir() { Patterns::excludes_tree } else { Patterns::excludes };
+            let in_context = path.strip_prefix(self.context.0).map(Path::to_string_lossy);
+            let is_ignored = fits(&self.ignored, &name)
+                || in_context.is_ok_and(|name| fits(&self.context.1, &name));
+            if is_ignored && !name.is_empty() {
+                continue;
+            }
+            let is_included = !self.rule["include"].is_set() || self.included.excludes(&name);
+            if meta.is_dir() && (name.is_empty() || !path.is_symlink()) {
+                open.extend(
+                    path.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()),
+                );
+            } else if meta.is_file() && is_included {
+                all.insert(
+                    path,
+                    ((meta.ctime(), meta.ctime_nsec()), meta.len(), meta.mode() & 0o777),
+                );
+            }
+        }
+        all
+    }
+}
+
+fn patterns<'a>(
+    lines: impl Iterator<Item = &'a str>,
+    place: &Node,
+) -> Result<Patterns, compose::Error> {
+    let file = lines.collect::<Vec<_>>().join("\n");
+    Patterns::new(&parse_ignore_file(file.as_bytes())).map_err(|why| place.error(why))
 }
 
 /// Version control, and the temporary files of editors.
@@ -189,7 +238,7 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 
 #[cfg(test)]
 mod tests {
-    use super::matches;
+    use super::*;
 
     #[test]
     fn patterns_mean_files_and_folders() {
@@ -200,7 +249,8 @@ mod tests {
             ("**/tmp", "a/b/tmp/c", "a/mytmp"),
             ("./a?c/**", "abc/d/e", "a/c/d"),
         ] {
-            assert!(matches(pattern, yes) && !matches(pattern, no), "{pattern}");
+            let all = patterns(pattern.lines(), &Node::default()).unwrap();
+            assert!(all.excludes(yes) && !all.excludes(no), "{pattern}");
         }
     }
 }

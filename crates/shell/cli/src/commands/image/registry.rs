@@ -52,12 +52,23 @@ pub(crate) async fn push(daemon: &mut Daemon, args: &Push) -> Result<(), CliErro
         (false, false) if !args.quiet => print_line("Using default tag: latest")?,
         (false, _) => {}
     }
-    let path = format!("/images/{}/push", escaped(&reference));
-    let lines = follow(ask(daemon, Method::POST, &path, &reference).await?, args.quiet).await?;
-    if args.quiet {
-        return print_line(reference);
-    }
-    lines.into_iter().filter(|line| line.contains(": digest: ")).try_for_each(print_line)
+    let digests = send(daemon, &reference, args.quiet).await?;
+    if args.quiet { print_line(reference) } else { digests.iter().try_for_each(print_line) }
+}
+
+/// Pushes one image, and returns the line with its digest.
+pub(crate) async fn upload(
+    daemon: &mut Daemon,
+    name: &str,
+    quiet: bool,
+) -> Result<Vec<String>, CliError> {
+    send(daemon, &tagged(name), quiet).await
+}
+
+async fn send(daemon: &mut Daemon, reference: &str, quiet: bool) -> Result<Vec<String>, CliError> {
+    let path = format!("/images/{}/push", escaped(reference));
+    let lines = follow(ask(daemon, Method::POST, &path, reference).await?, quiet).await?;
+    Ok(lines.into_iter().filter(|line| line.contains(": digest: ")).collect())
 }
 
 pub(crate) async fn search(daemon: &mut Daemon, args: &Search) -> Result<(), CliError> {

@@ -1,0 +1,87 @@
+//! The builds of a project.
+//!
+//! Owns: their order, their secrets, and the fields that no build can honour.
+//! Does not know: Dockerfiles. Invariant: such a field is refused only when its service is built.
+
+use std::collections::BTreeMap;
+
+use crate::{Error, Node, Project, ReadFile, translate};
+
+impl Project {
+    /// Also one that a profile leaves out, as base images often are.
+    #[must_use]
+    pub fn any_service(&self, name: &str) -> &Node {
+        self.root["services"].get(name).unwrap_or(&self.disabled[name])
+    }
+
+    /// These services and those that are their contexts. A round needs only earlier rounds.
+    ///
+    /// # Errors
+    /// A field is not supported, a context names no service with `build`, or they form a cycle.
+    pub fn build_rounds<'a>(&'a self, mut names: Vec<&'a str>) -> Result<Vec<Vec<&'a str>>, Error> {
+        let mut waiting = BTreeMap::<&str, Vec<&str>>::new();
+        while let Some(name) = names.pop() {
+            if !waiting.contains_key(name) {
+                let build = &self.any_service(name)["build"];
+                check_fields(build)?;
+                let bases = self.bases(build)?;
+                names.extend(&bases);
+                waiting.insert(name, bases);
+            }
+        }
+        let mut rounds = Vec::new();
+        while let Some(first) = waiting.keys().next() {
+            let is_free =
+                |name: &&str| !waiting[name].iter().any(|base| waiting.contains_key(base));
+            let round: Vec<&str> = waiting.keys().copied().filter(is_free).collect();
+            if round.is_empty() {
+                let contexts = &self.any_service(first)["build"]["additional_contexts"];
+                return Err(contexts.error("additional_contexts: the services form a cycle"));
+            }
+            waiting.retain(|name, _| !round.contains(name));
+            rounds.push(round);
+        }
+        Ok(rounds)
+    }
+
+    fn bases<'a>(&self, build: &'a Node) -> Result<Vec<&'a str>, Error> {
+        let base = |(_, source): (_, &'a Node)| {
+            let name = source.text().strip_prefix("service:")?;
+            let found = self.any_service(name)["build"].is_given().then_some(name);
+            Some(found.ok_or_else(|| source.error(format!("{name} is no service with `build`"))))
+        };
+        build["additional_contexts"].entries().filter_map(base).collect()
+    }
+
+    /// The contents of the secrets of a `build`, by the ids that its Dockerfile knows.
+    ///
+    /// # Errors
+    /// One is external, or cannot be read.
+    pub fn build_secrets(
+        &self,
+        build: &Node,
+        read: ReadFile<'_>,
+    ) -> Result<Vec<(String, Vec<u8>)>, Error> {
+        let secret = |one: &Node| {
+            let source = &self.root["secrets"][one["source"].text()];
+            if !source["file"].is_set() && !source["environment"].is_set() {
+                return Err(one.error("the secret of a build needs `file` or `environment`"));
+            }
+            if let Some(key) = ["uid", "gid", "mode"].into_iter().find(|key| one[key].is_given()) {
+                return Err(one[key].error(format!("{key}: write it in the RUN --mount")));
+            }
+            let id = one.get("target").filter(|id| id.is_set()).unwrap_or(&one["source"]);
+            Ok((id.text().to_owned(), translate::content(self, source, read)?))
+        };
+        build["secrets"].items().iter().map(secret).collect()
+    }
+}
+
+fn check_fields(build: &Node) -> Result<(), Error> {
+    for (key, only) in [("provenance", "false"), ("sbom", "false"), ("isolation", "default")] {
+        if build[key].is_set() && build[key].text() != only {
+            return Err(build[key].error(format!("build.{key}: only `{only}` is supported")));
+        }
+    }
+    Ok(())
+}

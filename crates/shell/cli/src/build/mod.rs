@@ -1,0 +1,65 @@
+//! One build, for `shoal build` and for Compose.
+//!
+//! Owns: its connection, the user's logins, and the text of its failure.
+//! Does not know: BuildKit's protocol, or Dockerfiles.
+
+mod progress;
+mod request;
+mod steps;
+mod values;
+
+use std::collections::BTreeMap;
+
+use buildkit::client::Logins;
+use buildkit::{Failure, proto};
+
+use crate::client::Daemon;
+use crate::credentials::{self, Credentials};
+use crate::error::CliError;
+
+pub(crate) use progress::Display;
+pub(crate) use request::{Overrides, Request, is_remote};
+
+/// Builds, and returns the daemon's response. `label` tells builds on one display apart.
+pub(crate) async fn perform(
+    daemon: &mut Daemon,
+    request: &Request,
+    (display, label): (&Display, &str),
+) -> Result<BTreeMap<String, String>, CliError> {
+    let (mut options, _scratch) = request.options()?;
+    options.logins = Some(logins());
+    let (_, stream) = daemon.take_over("/grpc", None).await?;
+    let mut show = |event| display.take(label, event);
+    tokio::select! {
+        biased;
+        built = buildkit::client::build(Box::new(stream), options, &mut show) => {
+            built.map_err(|failure| failed(failure, display, label))
+        }
+        never = display.keep_drawing() => match never {},
+    }
+}
+
+/// The display shows it in buildx's form, which the tools of CI systems know.
+fn failed(Failure { message, place, .. }: Failure, display: &Display, label: &str) -> CliError {
+    let excerpt = place.map(|(source, lines)| source.excerpt(lines)).unwrap_or_default();
+    display.end_with(format!("{excerpt}ERROR: failed to build: {message}\n"));
+    CliError::failed(if label.is_empty() { String::new() } else { format!("{label} is not built") })
+}
+
+fn logins() -> Logins {
+    let runtime = tokio::runtime::Handle::current();
+    Box::new(move |host| {
+        let registry = if host == "registry-1.docker.io" { "docker.io" } else { host };
+        let found = runtime.block_on(credentials::find(registry));
+        let (username, secret) =
+            match found.inspect_err(|why| eprintln!("WARNING: {why}")).ok()?? {
+                Credentials::Password { username, password } => (username, password),
+                Credentials::IdentityToken(token) => (String::new(), token),
+                Credentials::RegistryToken(_) => {
+                    eprintln!("WARNING: builds take no registry token: pull from {registry} first");
+                    return None;
+                }
+            };
+        Some(proto::Credentials { username, secret })
+    })
+}

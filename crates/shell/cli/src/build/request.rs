@@ -1,0 +1,271 @@
+//! The options of a build, and their form for the daemon.
+//!
+//! Owns: the flags, and finding context and Dockerfile. Does not know: Compose's fields.
+//! Invariant: a fault of a flag is found before the daemon is asked.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, IsTerminal};
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+
+use buildkit::client::Options;
+use buildkit::proto::Exporter;
+use dockerfile::GitSource;
+use tempfile::TempDir;
+use types::{DataContent, ImageName, Ulimit};
+
+use super::values::{self, STDOUT};
+use crate::error::CliError;
+use crate::spec::environment;
+use crate::values::{parse_bytes, parse_label};
+
+/// Options that `compose build` has too.
+#[derive(clap::Args, Clone, Debug, Default)]
+pub(crate) struct Overrides {
+    /// Value of an ARG; without one, that of this command's variable
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub(crate) build_arg: Vec<String>,
+    /// Run all steps, also those that the cache has
+    #[arg(long)]
+    pub(crate) no_cache: bool,
+    /// Ask the registries for newer base images
+    #[arg(long)]
+    pub(crate) pull: bool,
+    /// Offer an ssh agent to RUN --mount=type=ssh: default, or ID=SOCKET
+    #[arg(long, value_name = "AGENT")]
+    pub(crate) ssh: Vec<String>,
+    /// Memory limit of each RUN
+    #[arg(short, long, value_name = "BYTES", value_parser = parse_bytes)]
+    memory: Option<u64>,
+    /// Only check the Dockerfile; exit with 1 if there are warnings
+    #[arg(long, conflicts_with = "push")]
+    pub(crate) check: bool,
+}
+
+#[derive(clap::Args, Debug, Default)]
+pub(crate) struct Request {
+    /// Name of the image; may be given several times
+    #[arg(short, long, value_name = "NAME[:TAG]")]
+    pub(crate) tag: Vec<String>,
+    /// The Dockerfile, or - for the standard input; by default that of the context
+    #[arg(short, long, value_name = "FILE")]
+    pub(crate) file: Option<String>,
+    /// Stage to build; by default the last
+    #[arg(long, value_name = "STAGE")]
+    pub(crate) target: Option<String>,
+    #[command(flatten)]
+    pub(crate) overrides: Overrides,
+    /// Only describe the Dockerfile
+    #[arg(long, value_parser = ["check", "outline", "targets"])]
+    #[arg(conflicts_with_all = ["check", "push"])]
+    pub(crate) call: Option<String>,
+    /// A further context: a folder, a URL, or docker-image://IMAGE
+    #[arg(long, value_name = "NAME=SOURCE", value_parser = values::parse_pair)]
+    pub(crate) build_context: Vec<(String, String)>,
+    /// Offer a secret to RUN --mount=type=secret: id=NAME,src=FILE or id=NAME,env=VARIABLE
+    #[arg(long)]
+    pub(crate) secret: Vec<String>,
+    /// Label of the image
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
+    pub(crate) label: Vec<(String, String)>,
+    /// Instead of an image: a folder, - for a tar archive, or type=local|tar|docker|oci,dest=PATH
+    #[arg(short, long, value_parser = values::parse_output)]
+    pub(crate) output: Vec<Exporter>,
+    /// Make an image on the node beside the --output
+    #[arg(long)]
+    pub(crate) load: bool,
+    /// Run all steps of these stages
+    #[arg(long, value_name = "STAGE", conflicts_with = "no_cache")]
+    pub(crate) no_cache_filter: Vec<String>,
+    /// Take steps from an image that was built with --cache-to type=inline
+    #[arg(long, value_name = "IMAGE")]
+    pub(crate) cache_from: Vec<String>,
+    /// Export the cache; only type=inline is supported
+    #[arg(long, value_name = "CACHE")]
+    pub(crate) cache_to: Vec<String>,
+    /// Platform of the image, such as linux/arm64
+    #[arg(long)]
+    pub(crate) platform: Vec<String>,
+    /// Network of each RUN: default, none or host
+    #[arg(long)]
+    pub(crate) network: Option<String>,
+    /// Line for /etc/hosts of each RUN
+    #[arg(long, value_name = "NAME=ADDRESS", value_parser = values::parse_host)]
+    pub(crate) add_host: Vec<String>,
+    /// Let the Dockerfile ask for network.host or security.insecure
+    #[arg(long, value_name = "ENTITLEMENT", value_delimiter = ',')]
+    pub(crate) allow: Vec<String>,
+    /// Size of /dev/shm
+    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
+    pub(crate) shm_size: Option<u64>,
+    /// Limit of each RUN, such as nofile=1024:2048
+    #[arg(long, value_name = "LIMIT", value_parser = crate::mounts::parse_ulimit)]
+    pub(crate) ulimit: Vec<Ulimit>,
+    /// A folder, the URL of a git repository or an archive, or - for an archive or a Dockerfile
+    pub(crate) context: String,
+    #[arg(skip)]
+    pub(crate) inline_dockerfile: Option<String>,
+    #[arg(skip)]
+    pub(crate) secret_contents: Vec<(String, DataContent)>,
+}
+
+/// Files that must last as long as the build.
+#[derive(Default)]
+pub(super) struct Scratch {
+    upload: Option<File>,
+    dockerfile: Option<TempDir>,
+}
+
+impl Request {
+    /// The frontend's method that answers instead of a build.
+    pub(crate) fn question(&self) -> Option<&str> {
+        let call = self.call.as_deref().or(self.overrides.check.then_some("check"))?;
+        Some(if call == "check" { "lint" } else { call })
+    }
+
+    pub(crate) fn writes_to_stdout(&self) -> bool {
+        self.output.iter().any(|one| one.attrs.get("dest").is_some_and(|dest| dest == STDOUT))
+    }
+
+    pub(super) fn options(&self) -> Result<(Options, Scratch), CliError> {
+        let mut options = Options {
+            attrs: self.attrs(),
+            secrets: parse_all("--secret", &self.secret, values::read_secret)?,
+            agents: parse_all("--ssh", &self.overrides.ssh, values::find_agent)?,
+            entitlements: self.allow.clone(),
+            exporters: self.exporters()?,
+            ..Options::default()
+        };
+        options.cache.imports = parse_all("--cache-from", &self.cache_from, values::parse_cache)?;
+        options.cache.exports = parse_all("--cache-to", &self.cache_to, values::parse_cache)?;
+        let contents = self.secret_contents.iter();
+        options.secrets.extend(contents.map(|(id, content)| (id.clone(), content.0.clone())));
+        if self.network.as_deref() == Some("host") {
+            options.entitlements.push("network.host".into());
+        }
+        for (number, (name, source)) in self.build_context.iter().enumerate() {
+            let mut source = source.clone();
+            if !is_remote(&source) {
+                let key = format!("context-{number}");
+                options.directories.insert(key.clone(), folder("--build-context", &source)?);
+                source = format!("local:{key}");
+            }
+            options.attrs.insert(format!("context:{}", name.trim_end_matches(":latest")), source);
+        }
+        let scratch = self.add_sources(&mut options)?;
+        Ok((options, scratch))
+    }
+
+    fn attrs(&self) -> BTreeMap<String, String> {
+        let list = |all: &[String]| (!all.is_empty()).then(|| all.join(","));
+        let limit = |one: &Ulimit| format!("{}={}:{}", one.name, one.soft, one.hard);
+        let Overrides { no_cache, pull, memory, build_arg, .. } = &self.overrides;
+        let single = [
+            ("target", self.target.clone()),
+            ("platform", list(&self.platform)),
+            ("no-cache", no_cache.then(String::new).or(list(&self.no_cache_filter))),
+            ("image-resolve-mode", pull.then(|| "pull".into())),
+            ("force-network-mode", self.network.clone().filter(|name| name != "default")),
+            ("add-hosts", list(&self.add_host)),
+            ("shm-size", self.shm_size.map(|bytes| bytes.to_string())),
+            ("memory", memory.map(|bytes| bytes.to_string())),
+            ("ulimit", list(&self.ulimit.iter().map(limit).collect::<Vec<_>>())),
+            ("requestid", self.question().map(|name| format!("frontend.{name}"))),
+        ];
+        let single = single.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
+        let args = ["SOURCE_DATE_EPOCH"].into_iter().chain(build_arg.iter().map(String::as_str));
+        let args = args.filter_map(environment::resolve).map(|arg| format!("build-arg:{arg}"));
+        let labels = self.label.iter().map(|(key, value)| (format!("label:{key}"), value.clone()));
+        single.chain(args.filter_map(|arg| values::parse_pair(&arg).ok())).chain(labels).collect()
+    }
+
+    fn exporters(&self) -> Result<Vec<Exporter>, CliError> {
+        for tag in &self.tag {
+            ImageName::parse(tag).map_err(|fault| CliError::usage("--tag", fault.message))?;
+        }
+        if self.writes_to_stdout() && io::stdout().is_terminal() {
+            return Err(CliError::usage("--output", "no archive goes to a terminal: name a file"));
+        }
+        let mut all = self.output.clone();
+        if all.is_empty() || self.load && all.iter().all(|one| one.kind != "moby") {
+            all.push(Exporter { kind: "moby".into(), ..Exporter::default() });
+        }
+        all.retain(|one| one.kind != "cacheonly" && self.question().is_none());
+        for image in all.iter_mut().filter(|one| !matches!(&*one.kind, "local" | "tar")) {
+            image.attrs.extend((!self.tag.is_empty()).then(|| ("name".into(), self.tag.join(","))));
+        }
+        Ok(all)
+    }
+
+    fn add_sources(&self, options: &mut Options) -> Result<Scratch, CliError> {
+        let (mut scratch, is_piped) = (Scratch::default(), self.file.as_deref() == Some("-"));
+        let unsaved = |why| CliError::failed(format!("cannot fill a temporary file: {why}"));
+        // In a context that is no folder, `--file` is a path inside it.
+        let mut local = None;
+        match self.context.as_str() {
+            "-" if is_piped => return Err(CliError::usage("--file", "the context is - already")),
+            "-" => {
+                // Without a name, so that an interrupted command leaves no archive behind.
+                let file = scratch.upload.insert(tempfile::tempfile().map_err(unsaved)?);
+                io::copy(&mut io::stdin(), file).map_err(unsaved)?;
+                options.upload = Some(format!("/proc/self/fd/{}", file.as_raw_fd()).into());
+            }
+            url if is_remote(url) => drop(options.attrs.insert("context".into(), url.into())),
+            path => {
+                let context = folder("context", path)?;
+                local = Some(self.file.as_ref().map_or(context.join("Dockerfile"), PathBuf::from));
+                options.directories.insert("context".into(), context);
+            }
+        }
+        if let Some(text) = self.dockerfile_text(local.as_deref())? {
+            let folder = scratch.dockerfile.insert(TempDir::new().map_err(unsaved)?);
+            std::fs::write(local.insert(folder.path().join("Dockerfile")), text)
+                .map_err(unsaved)?;
+            options.attrs.insert("dockerfilekey".into(), "dockerfile".into());
+        }
+        let mut name = self.file.clone();
+        if let Some(mut path) = local.map(|path| Path::new(".").join(path)) {
+            name = path.file_name().map(|name| name.to_string_lossy().into_owned());
+            path.pop();
+            options
+                .directories
+                .insert("dockerfile".into(), folder("--file", &path.to_string_lossy())?);
+        }
+        options.attrs.extend(name.map(|name| ("filename".into(), name)));
+        Ok(scratch)
+    }
+
+    /// The Dockerfile, where the transfer of its folder would not bring it: a pipe, or a link.
+    fn dockerfile_text(&self, path: Option<&Path>) -> Result<Option<Vec<u8>>, CliError> {
+        let path = match (&self.inline_dockerfile, path) {
+            (Some(text), _) => return Ok(Some(text.clone().into_bytes())),
+            _ if self.file.as_deref() == Some("-") => "./-".into(),
+            (_, Some(path)) if is_outside_its_folder(path) => path.to_string_lossy(),
+            _ => return Ok(None),
+        };
+        crate::project::read_file(&path).map_err(|why| CliError::usage("--file", why))
+    }
+}
+
+fn is_outside_its_folder(path: &Path) -> bool {
+    path.read_link().is_ok_and(|to| to.is_absolute() || to.starts_with("..") || !path.is_file())
+}
+
+pub(crate) fn is_remote(source: &str) -> bool {
+    let is_git = || !matches!(GitSource::parse(source), Ok(None));
+    source.contains("://") || !Path::new(source).exists() && is_git()
+}
+
+fn folder(option: &str, path: &str) -> Result<PathBuf, CliError> {
+    let found = Path::new(path).canonicalize().ok().filter(|path| path.is_dir());
+    found.ok_or_else(|| CliError::failed(format!("{option}: there is no folder {path}")))
+}
+
+fn parse_all<T, C: FromIterator<T>>(
+    option: &str,
+    texts: &[String],
+    parse: fn(&str) -> Result<T, String>,
+) -> Result<C, CliError> {
+    texts.iter().map(|text| parse(text).map_err(|why| CliError::usage(option, why))).collect()
+}

@@ -1,0 +1,134 @@
+//! Values of the options of a build.
+//!
+//! Owns: their short and long forms. Does not know: their effects.
+
+use std::collections::BTreeMap;
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::FileTypeExt;
+use std::path::PathBuf;
+
+use buildkit::proto::Exporter;
+
+use crate::project::read_file;
+
+pub(super) const STDOUT: &str = "/dev/stdout";
+
+fn pairs(text: &str) -> Result<BTreeMap<String, String>, String> {
+    crate::mounts::fields(text)?.iter().map(|field| parse_pair(field)).collect()
+}
+
+pub(super) fn parse_pair(text: &str) -> Result<(String, String), String> {
+    let pair = text.split_once('=').filter(|(key, _)| !key.is_empty());
+    pair.map(|(key, value)| (key.into(), value.into())).ok_or(format!("`{text}`: write KEY=VALUE"))
+}
+
+/// `type=…,key=value`, or the value of `key` alone for the type `kind`.
+fn typed(text: &str, kind: &str, key: &str) -> Result<Exporter, String> {
+    if !text.contains('=') {
+        return Ok(Exporter { kind: kind.into(), attrs: [(key.into(), text.into())].into() });
+    }
+    let mut attrs = pairs(text)?;
+    Ok(Exporter { kind: attrs.remove("type").ok_or("type=… is missing")?, attrs })
+}
+
+pub(super) fn parse_cache(text: &str) -> Result<Exporter, String> {
+    typed(text, "registry", "ref")
+}
+
+pub(super) fn parse_output(text: &str) -> Result<Exporter, String> {
+    let mut output = typed(text, if text == "-" { "tar" } else { "local" }, "dest")?;
+    if let Some(key) = output.attrs.keys().find(|key| !matches!(key.as_str(), "dest" | "name")) {
+        return Err(format!("`{key}` is not supported: there are type, dest and name"));
+    }
+    match (output.kind.as_str(), output.attrs.get("dest").map(String::as_str)) {
+        ("image" | "docker", None) => output.kind = "moby".into(),
+        ("local", None | Some("" | "-")) => return Err("type=local needs dest=FOLDER".into()),
+        ("tar" | "docker" | "oci", None | Some("-")) => {
+            output.attrs.insert("dest".into(), STDOUT.into());
+        }
+        ("local" | "tar" | "docker" | "oci", _) | ("cacheonly", None) => {}
+        ("registry", _) => return Err("write --tag NAME --push".into()),
+        _ => {
+            return Err(
+                "write type local, tar, docker or oci; without dest image or cacheonly".into()
+            );
+        }
+    }
+    Ok(output)
+}
+
+/// The id and content of a secret. Without a source it is the variable of that name, or the file.
+pub(super) fn read_secret(text: &str) -> Result<(String, Vec<u8>), String> {
+    let mut fields = pairs(text)?;
+    let [id, kind, src, source, env] =
+        ["id", "type", "src", "source", "env"].map(|key| fields.remove(key));
+    let form = "write id=NAME,src=FILE or id=NAME,env=VARIABLE";
+    let (id, source) = (id.filter(|_| fields.is_empty()).ok_or(form)?, src.or(source));
+    let is_variable = match kind.as_deref() {
+        None => env.is_some() || source.is_none() && std::env::var_os(&id).is_some(),
+        Some(kind @ ("env" | "file")) => kind == "env",
+        Some(_) => return Err(form.into()),
+    };
+    let name = env.or(source).unwrap_or_else(|| id.clone());
+    let content = match is_variable {
+        true => {
+            std::env::var_os(&name).ok_or(format!("the variable {name} is not set"))?.into_vec()
+        }
+        false => read_file(&name)?.ok_or(format!("there is no file {name}"))?,
+    };
+    Ok((id, content))
+}
+
+pub(super) fn find_agent(text: &str) -> Result<(String, PathBuf), String> {
+    let (id, path) = text.split_once('=').unwrap_or((text, ""));
+    let path: PathBuf = match path {
+        "" => std::env::var_os("SSH_AUTH_SOCK").ok_or("SSH_AUTH_SOCK is not set")?.into(),
+        path => path.into(),
+    };
+    match path.metadata().is_ok_and(|meta| meta.file_type().is_socket()) {
+        true => Ok((id.into(), path)),
+        false => {
+            Err(format!("{} is no agent's socket: `ssh-add` gives keys to one", path.display()))
+        }
+    }
+}
+
+/// `NAME=ADDRESS`, also from the older form with a colon.
+pub(super) fn parse_host(text: &str) -> Result<String, String> {
+    let (name, address) = text.split_once(['=', ':']).ok_or("write NAME=ADDRESS")?;
+    Ok(format!("{name}={}", address.trim_matches(['[', ']'])))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn outputs_have_short_and_long_forms() {
+        for (text, kind, dest) in [
+            ("out", "local", Some("out")),
+            ("-", "tar", Some(STDOUT)),
+            ("type=docker", "moby", None),
+            ("type=oci,\"dest=a,b\"", "oci", Some("a,b")),
+        ] {
+            let output = parse_output(text).unwrap();
+            assert_eq!((&*output.kind, output.attrs.get("dest").map(|dest| &**dest)), (kind, dest));
+        }
+        for text in ["", "dest=x", "type=local", "type=image,dest=x", "type=image,push=true"] {
+            assert!(parse_output(text).is_err(), "{text}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn an_output_to_the_client_always_has_a_place(
+            text in "(type=(local|tar|oci|docker|image|x),?)?(dest=|name=|[,\"=ä-]){0,5}",
+        ) {
+            if let Ok(output) = parse_output(&text) {
+                prop_assert_eq!(output.attrs.contains_key("dest"), output.kind != "moby");
+            }
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! `shoal build`.
+//!
+//! Owns: the results of a build: its id, its files, its push. Does not know: how it is asked for.
+//! Invariant: after a failure no file names the image of an earlier build.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use super::image::registry;
+use super::{print, print_line, session};
+use crate::build::{self, Display, Request};
+use crate::client::Daemon;
+use crate::error::CliError;
+use crate::output::board::Progress;
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Build {
+    #[command(flatten)]
+    request: Request,
+    /// Push the image under each of its names
+    #[arg(long, requires = "tag")]
+    push: bool,
+    /// Write the image's ID to this file
+    #[arg(long, value_name = "FILE")]
+    iidfile: Option<PathBuf>,
+    /// Write the image's ID and names to this file, as JSON
+    #[arg(long, value_name = "FILE")]
+    metadata_file: Option<PathBuf>,
+    /// How progress is shown
+    #[arg(long, value_name = "KIND", default_value = "auto")]
+    #[arg(env = "BUILDKIT_PROGRESS", hide_env_values = true)]
+    progress: Progress,
+    /// Only print the image's ID
+    #[arg(short, long)]
+    quiet: bool,
+    // Scripts for docker have these; they describe the only behaviour here.
+    #[arg(long, alias = "force-rm", hide = true, overrides_with = "rm")]
+    rm: bool,
+    #[arg(long, hide = true, value_parser = no_attestation)]
+    provenance: Option<bool>,
+    #[arg(long, hide = true, value_parser = no_attestation)]
+    sbom: Option<bool>,
+}
+
+fn no_attestation(text: &str) -> Result<bool, &'static str> {
+    (text == "false").then_some(false).ok_or("attestations are not supported")
+}
+
+pub(super) async fn run(daemon: &mut Daemon, mut args: Build) -> Result<(), CliError> {
+    args.request.load |= args.push;
+    let write = |option: &str, path: &Option<PathBuf>, text: &str| {
+        let Some(path) = path else { return Ok(()) };
+        let failed = |why| CliError::failed(format!("{option}: {}: {why}", path.display()));
+        std::fs::write(path, text).map_err(failed)
+    };
+    write("--iidfile", &args.iidfile, "")?;
+    write("--metadata-file", &args.metadata_file, "")?;
+    let display = Display::new(if args.quiet { Progress::Quiet } else { args.progress });
+    let response = build::perform(daemon, &args.request, (&display, "")).await?;
+    drop(display);
+    if args.request.question().is_some() {
+        return print_answer(&response);
+    }
+    let id = response.get("containerimage.config.digest");
+    if id.is_none() && args.iidfile.is_some() {
+        return Err(CliError::usage("--iidfile", "this --output is no image"));
+    }
+    for tag in args.request.tag.iter().filter(|_| args.push) {
+        let is_quiet = args.quiet || args.request.writes_to_stdout();
+        let digests = registry::upload(daemon, tag, is_quiet).await?;
+        digests.iter().filter(|_| !is_quiet).try_for_each(print_line)?;
+    }
+    write("--iidfile", &args.iidfile, id.map_or("", String::as_str))?;
+    write("--metadata-file", &args.metadata_file, &super::indented(&serde_json::json!(response)))?;
+    id.filter(|_| args.quiet && !args.request.writes_to_stdout()).map_or(Ok(()), print_line)
+}
+
+/// Prints the answer to `--check` or `--call`, and ends with its code.
+pub(super) fn print_answer(response: &BTreeMap<String, String>) -> Result<(), CliError> {
+    let code = response.get("result.statuscode").and_then(|code| code.parse().ok());
+    match response.get("result.txt").map_or("", String::as_str) {
+        "" if code == Some(0) => print_line("Check complete, no warnings found.")?,
+        text => print(text)?,
+    }
+    session::ended_with(code.unwrap_or(0))
+}

@@ -1,0 +1,201 @@
+//! `compose build` and `push`, and the builds of other commands.
+//!
+//! Owns: the fields of `build`, and the order of builds. Does not know: when an image is wanted.
+//! Invariant: a service that another one has as a context is built before it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use compose::container::{COMPOSE_VERSION, label};
+use compose::{Node, Project};
+use futures::{StreamExt, TryStreamExt};
+use types::DataContent;
+
+use super::Services;
+use super::context::{Context, Opener, PARALLEL_MAX, each};
+use crate::build::{self, Display, Overrides, Request};
+use crate::commands::build::print_answer;
+use crate::commands::image::registry;
+use crate::commands::{Failures, print_line};
+use crate::error::CliError;
+use crate::output::board::{Board, Progress};
+use crate::project::read_file;
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Build {
+    #[command(flatten)]
+    overrides: Overrides,
+    /// Push the images afterwards
+    #[arg(long)]
+    push: bool,
+    #[command(flatten)]
+    selection: Selection,
+}
+
+#[derive(clap::Args, Debug)]
+pub(super) struct Push {
+    /// Go on when an image cannot be pushed
+    #[arg(long)]
+    ignore_push_failures: bool,
+    #[command(flatten)]
+    selection: Selection,
+}
+
+/// The services whose images are built, pushed or pulled.
+#[derive(clap::Args, Debug)]
+pub(super) struct Selection {
+    /// Also those of the services that these depend on
+    #[arg(long, visible_alias = "with-dependencies")]
+    include_deps: bool,
+    /// Show no progress
+    #[arg(short, long)]
+    quiet: bool,
+    #[command(flatten)]
+    services: Services,
+}
+
+type Responses = BTreeMap<String, BTreeMap<String, String>>;
+
+impl Selection {
+    pub(super) fn load<'a>(&self, at: Opener<'a>) -> Result<Context<'a>, CliError> {
+        let mut context = at.load(&self.services.names)?;
+        if self.include_deps {
+            context.add_dependencies()?;
+        }
+        if self.quiet {
+            context.board = Board::new(Progress::Quiet);
+        }
+        Ok(context)
+    }
+}
+
+pub(super) async fn build(at: Opener<'_>, args: &Build) -> Result<(), CliError> {
+    let context = args.selection.load(at)?;
+    let names: Vec<&str> = context.buildable().collect();
+    if names.is_empty() {
+        context.board.warn("no service has `build`");
+    }
+    let (responses, mut failures) =
+        (context.build(names, &args.overrides).await?, Failures::default());
+    for (name, response) in responses.iter().filter(|_| args.overrides.check) {
+        print_line(format!("{name}:"))?;
+        failures.keep(print_answer(response));
+    }
+    if args.push { context.push().await } else { failures.finish() }
+}
+
+pub(super) async fn push(at: Opener<'_>, args: &Push) -> Result<(), CliError> {
+    let context = args.selection.load(at)?;
+    match context.push().await {
+        Err(error) if args.ignore_push_failures => context.board.warn(&error.message),
+        result => result?,
+    }
+    Ok(())
+}
+
+impl Context<'_> {
+    pub(super) fn buildable(&self) -> impl Iterator<Item = &str> {
+        self.chosen.iter().map(String::as_str).filter(|name| self.service(name)["build"].is_given())
+    }
+
+    /// Builds these services, side by side where they do not need each other.
+    pub(super) async fn build(
+        &self,
+        names: Vec<&str>,
+        overrides: &Overrides,
+    ) -> Result<Responses, CliError> {
+        if names.is_empty() {
+            return Ok(Responses::new());
+        }
+        let (mut rounds, mut responses) = (Vec::new(), Responses::new());
+        for round in self.project.build_rounds(names)? {
+            let request =
+                |name| request(&self.project, name, overrides).map(|request| (name, request));
+            rounds.push(round.into_iter().map(request).collect::<Result<Vec<_>, _>>()?);
+        }
+        let display = Display::new(self.board.make_way());
+        let one = async |(name, request): (&str, Request)| {
+            let built =
+                self.ask(async |daemon| build::perform(daemon, &request, (&display, name)).await);
+            built.await.map(|response| (name.to_owned(), response))
+        };
+        for round in rounds {
+            let builds = futures::stream::iter(round).map(&one).buffer_unordered(PARALLEL_MAX);
+            responses.extend(builds.try_collect::<Vec<_>>().await?);
+        }
+        drop(display);
+        for name in responses.keys().filter(|_| !overrides.check) {
+            self.board.done(&format!("image {}", self.project.image(name)), "Built");
+        }
+        Ok(responses)
+    }
+
+    /// A name that the project has made up belongs to no registry.
+    async fn push(&self) -> Result<(), CliError> {
+        let services = self.buildable().map(|name| self.service(name));
+        let names =
+            services.flat_map(|one| one["build"]["tags"].texts().chain([one["image"].text()]));
+        let names: BTreeSet<&str> = names.filter(|name| !name.is_empty()).collect();
+        if names.is_empty() {
+            self.board.warn("no service has both `build` and `image`");
+        }
+        let push = async |name: &str| {
+            let pushed = self.ask(async |daemon| registry::upload(daemon, name, true).await);
+            self.board.step(&format!("image {name}"), ("Pushing", "Pushed"), pushed).await.map(drop)
+        };
+        each(names, push).await
+    }
+}
+
+fn request(project: &Project, name: &str, overrides: &Overrides) -> Result<Request, CliError> {
+    let service = project.any_service(name);
+    let build = &service["build"];
+    let text = |node: &Node| node.is_set().then(|| node.text().to_owned());
+    let texts = |key: &str| build[key].texts().map(str::to_owned).collect::<Vec<_>>();
+    let pairs = |key: &str| build[key].entries().map(|(key, value)| (key, value.text()));
+    let mut overrides = overrides.clone();
+    overrides.build_arg.splice(..0, pairs("args").map(|(key, value)| format!("{key}={value}")));
+    overrides.ssh.splice(..0, texts("ssh"));
+    overrides.no_cache |= build["no_cache"].is_set();
+    overrides.pull |= build["pull"].is_set();
+    let context = build["context"].text();
+    let in_context = |file: String| match build::is_remote(context) || file.starts_with('/') {
+        true => file,
+        false => format!("{context}/{file}"),
+    };
+    let source = |(key, source): (&str, &str)| match source.strip_prefix("service:") {
+        Some(other) => (key.to_owned(), format!("docker-image://{}", project.image(other))),
+        None => (key.to_owned(), source.to_owned()),
+    };
+    let labels = [
+        (label::PROJECT, &*project.name),
+        (label::SERVICE, name),
+        (label::VERSION, COMPOSE_VERSION),
+    ];
+    let insecure = build["privileged"].is_set().then(|| "security.insecure".to_owned());
+    let secrets = project.build_secrets(build, &read_file)?.into_iter();
+    let limits = engine::of_value(compose::ulimits(build));
+    Ok(Request {
+        tag: [vec![project.image(name)], texts("tags")].concat(),
+        context: context.to_owned(),
+        file: text(&build["dockerfile"]).map(in_context),
+        inline_dockerfile: text(&build["dockerfile_inline"]),
+        target: text(&build["target"]),
+        overrides,
+        build_context: pairs("additional_contexts").map(source).collect(),
+        secret_contents: secrets.map(|(id, content)| (id, DataContent(content))).collect(),
+        label: pairs("labels")
+            .chain(labels)
+            .map(|(key, value)| (key.into(), value.into()))
+            .collect(),
+        no_cache_filter: texts("no_cache_filter"),
+        cache_from: texts("cache_from"),
+        cache_to: texts("cache_to"),
+        platform: text(&service["platform"]).map_or_else(|| texts("platforms"), |one| vec![one]),
+        network: text(&build["network"]),
+        add_host: texts("extra_hosts"),
+        allow: texts("entitlements").into_iter().chain(insecure).collect(),
+        shm_size: build["shm_size"].is_set().then(|| build["shm_size"].int().unsigned_abs()),
+        ulimit: limits.map_err(|why| build["ulimits"].error(why.to_string()))?,
+        ..Request::default()
+    })
+}
