@@ -1,0 +1,4 @@
+services:
+  web:
+    build: {context: ., args: {TITLE: frontend}}
+    ports: ["8080:80"]
