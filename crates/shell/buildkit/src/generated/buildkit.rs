@@ -416,7 +416,7 @@ pub struct FileAction {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FileCopy {
-    #[prost(bool, tag = "8")]
+    #[prost(bool, tag = "7")]
     pub unpack: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
