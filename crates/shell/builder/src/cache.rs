@@ -175,6 +175,10 @@ impl Cache {
         build
     }
 
+    pub(crate) fn running_builds(&self) -> usize {
+        locked(&self.index).builds.iter().filter(|build| build.strong_count() > 0).count()
+    }
+
     /// With the time at which it was stored.
     pub(crate) fn find(&self, key: &str) -> Option<(Stack, u64)> {
         let index = &mut *locked(&self.index);

@@ -135,4 +135,4 @@ impl Build<'_> {
     }
 }
 
-const ID_KEYS: [&str; 2] = ["containerimage.digest", "containerimage.config.digest"];
+pub(crate) const ID_KEYS: [&str; 2] = ["containerimage.digest", "containerimage.config.digest"];

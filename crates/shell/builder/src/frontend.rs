@@ -29,6 +29,12 @@ pub enum Pace {
 impl Build<'_> {
     pub(crate) async fn solve(self, upload: Option<Upload>, pace: Pace) -> Result<Outcome> {
         let options = Options::parse(self.job, &self.builder.platform)?;
+        if upload.is_none()
+            && pace == Pace::SideBySide
+            && let Some(outcome) = self.delegate(&options).await?
+        {
+            return Ok(outcome);
+        }
         let _running = self.cache().begin_build();
         let (contexts, source, vertex) =
             Contexts::open(self, &options.plan.contexts, upload).await?;

@@ -9,6 +9,7 @@ mod base_images;
 mod cache;
 mod context;
 mod copy;
+mod delegation;
 mod export;
 mod frontend;
 mod git;
@@ -65,6 +66,14 @@ impl Builder {
             Platform::parse(&format!("linux/{}", machine.architecture), &Platform::default());
         let slots = Semaphore::new((machine.cpus as usize).max(SLOTS_MIN));
         Self { keeper, cache, config, platform: platform.unwrap_or_default(), slots }
+    }
+
+    /// Runnable processes for each core, of which every running build counts as one at least.
+    #[must_use]
+    pub fn load(&self) -> f64 {
+        let average = nix::sys::sysinfo::sysinfo().map_or(0.0, |info| info.load_average().0);
+        average.max(self.cache.running_builds() as f64)
+            / self.keeper.node().machine.cpus.max(1) as f64
     }
 
     /// Takes a context that comes as one archive.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 
+use crate::grpc::Connection;
 use crate::proto::{Exporter, PruneRequest, UsageRecord};
 use crate::{BackChannel, Failure, Progress, Vertex};
 
@@ -30,7 +31,13 @@ pub struct Job {
     /// To be asked before each image, URL and repository.
     pub policy: Option<BackChannel>,
     pub progress: Progress,
+    /// `None` for a job that another node has placed here.
+    pub placement: Option<Placement>,
 }
+
+/// Finds another node to build, and gives its name and a connection to its builder.
+pub type Placement =
+    Arc<dyn Fn() -> Answer<'static, Option<(String, Box<dyn Connection>)>> + Send + Sync>;
 
 #[derive(Clone)]
 pub enum Input {
@@ -58,8 +65,8 @@ pub trait Backend: Send + Sync {
 
     fn solve<'a>(&'a self, job: &'a Job) -> Answer<'a, Arc<dyn Artifact>>;
 
-    /// Fetches a remote source for a client that wants to read it. A download gets `name`; without one
-    /// it is unpacked as a context.
+    /// Fetches a remote source for a client that wants to read it. A download gets `name`; without
+    /// one it is unpacked as a context.
     fn fetch<'a>(
         &'a self,
         job: &'a Job,

@@ -1,4 +1,4 @@
-//! A client of the builder, for `shoal build`.
+//! A client of the builder, for `shoal build` and for a node that passes a build on.
 //!
 //! Owns: the three calls of one build: its back channel, its progress, and the build itself.
 //! Does not know: flags, and how progress is shown.
@@ -14,10 +14,10 @@ use futures::{FutureExt, StreamExt};
 use http::HeaderMap;
 use tonic::Status;
 
-use crate::grpc::{self, Channel, Connection};
+use crate::grpc::{self, Channel, Connection, Services};
 use crate::progress::to_events;
 use crate::proto::{CacheOptions, Credentials, Exporter, Name, SolveRequest, SolveResponse};
-use crate::{Event, Failure, method, random_id};
+use crate::{BackChannel, Event, Failure, Job, method, random_id};
 
 /// Finds the login for a registry's host. It may block.
 pub type Logins = Box<dyn Fn(&str) -> Option<Credentials> + Send + Sync>;
@@ -46,8 +46,41 @@ pub async fn build(
     options: Options,
     on_event: &mut (dyn FnMut(Event) + Send),
 ) -> Result<BTreeMap<String, String>, Failure> {
-    let ((channel, connection), id) = (Channel::open(stream).await?, random_id());
-    let solved = channel.unary(method::SOLVE, solve_request(&id, &options));
+    let dirs = options.directories.iter().filter(|(name, _)| *name != "dockerfile");
+    let dirs: Vec<_> = dirs.map(|(_, dir)| dir.canonicalize().ok()).collect();
+    let shared_key = crate::digest(format!("{:?} {dirs:?}", nix::unistd::gethostname()).as_bytes());
+    let (request, options) = (solve_request(&options), Arc::new(options));
+    let services = Box::new(move |call| services::answer(Arc::clone(&options), call).boxed());
+    solve(stream, request, (shared_key, services), on_event).await
+}
+
+/// Has the builder at the other end perform a job. Its calls go on to the job's client.
+pub async fn delegate(
+    stream: Box<dyn Connection>,
+    job: &Job,
+) -> Result<BTreeMap<String, String>, Failure> {
+    let BackChannel { channel, shared_key } = job.back_channel()?.clone();
+    let request = solve_request(&Options {
+        attrs: job.attrs.clone(),
+        exporters: job.exporters.clone(),
+        cache: CacheOptions {
+            imports: job.cache_imports.clone(),
+            exports: job.cache_exports.clone(),
+        },
+        ..Options::default()
+    });
+    let services = Box::new(move |call| channel.clone().forward(call).boxed());
+    solve(stream, request, (shared_key, services), &mut |event| job.progress.push(event)).await
+}
+
+async fn solve(
+    stream: Box<dyn Connection>,
+    request: SolveRequest,
+    back: (String, Services),
+    on_event: &mut (dyn FnMut(Event) + Send),
+) -> Result<BTreeMap<String, String>, Failure> {
+    let ((channel, connection), id) = (Channel::open(stream).await?, request.reference.clone());
+    let solved = channel.unary(method::SOLVE, request);
     let shown = async {
         let name = futures::stream::iter([Name { name: id.clone() }]).boxed();
         let mut responses = channel.stream(method::STATUS, HeaderMap::new(), name).await?;
@@ -59,20 +92,21 @@ pub async fn build(
     // Their failure is also that of the build, which says it better.
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(connection);
-    tasks.spawn(serve_back_channel(channel.clone(), id.clone(), Arc::new(options)).map(drop));
+    tasks.spawn(serve_back_channel(channel.clone(), id.clone(), back).map(drop));
     let SolveResponse { exporter_response } = futures::join!(solved, shown).0?;
     Ok(exporter_response)
 }
 
-fn solve_request(id: &str, options: &Options) -> SolveRequest {
+fn solve_request(options: &Options) -> SolveRequest {
+    let id = random_id();
     let (mut frontend_attrs, mut exporters) = (options.attrs.clone(), options.exporters.clone());
     exporters.iter_mut().for_each(|exporter| drop(exporter.attrs.remove("dest")));
     if options.upload.is_some() {
         frontend_attrs.insert("context".into(), format!("{}/{id}", method::UPLOAD_URL));
     }
     SolveRequest {
-        reference: id.to_owned(),
-        session: id.to_owned(),
+        reference: id.clone(),
+        session: id,
         frontend: "dockerfile.v0".into(),
         frontend_attrs,
         exporters,
@@ -85,11 +119,8 @@ fn solve_request(id: &str, options: &Options) -> SolveRequest {
 async fn serve_back_channel(
     channel: Channel,
     id: String,
-    options: Arc<Options>,
+    (shared_key, services): (String, Services),
 ) -> Result<(), Status> {
-    let dirs = options.directories.iter().filter(|(name, _)| *name != "dockerfile");
-    let dirs: Vec<_> = dirs.map(|(_, dir)| dir.canonicalize().ok()).collect();
-    let shared_key = crate::digest(format!("{:?} {dirs:?}", nix::unistd::gethostname()).as_bytes());
     let headers =
         grpc::metadata(&[(method::CHANNEL_ID, &[id]), (method::SHARED_KEY, &[shared_key])])?;
     let (near, far) = tokio::io::duplex(grpc::PIECE_BYTES);
@@ -97,9 +128,6 @@ async fn serve_back_channel(
     let incoming = channel
         .stream(method::SESSION, headers, grpc::until_error(grpc::read_data(reader)))
         .await?;
-    let served = grpc::serve(
-        Box::new(far),
-        Box::new(move |call| services::answer(Arc::clone(&options), call).boxed()),
-    );
+    let served = grpc::serve(Box::new(far), services);
     futures::join!(grpc::write_data(incoming, writer), served).0
 }

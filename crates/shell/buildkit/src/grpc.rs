@@ -27,6 +27,8 @@ use crate::proto::Data;
 
 pub(crate) type Call = http::Request<Incoming>;
 pub(crate) type Reply = http::Response<Body>;
+pub(crate) type Services =
+    Box<dyn Fn(Call) -> BoxFuture<'static, Result<Reply, Status>> + Send + Sync>;
 pub(crate) type Replies<T> = BoxStream<'static, Result<T, Status>>;
 
 pub trait Connection: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
@@ -73,6 +75,12 @@ impl Channel {
         Ok(call.await?.into_inner())
     }
 
+    /// Passes a call on unread.
+    pub(crate) async fn forward(mut self, call: Call) -> Result<Reply, Status> {
+        let reply = self.0.send_request(call.map(Body::new)).await;
+        Ok(reply.map_err(|error| Status::unavailable(error.to_string()))?.map(Body::new))
+    }
+
     pub(crate) async fn unary<Q: Message, R: Message>(
         &self,
         path: &'static str,
@@ -101,10 +109,7 @@ impl tower::Service<http::Request<Body>> for Channel {
 }
 
 /// Answers calls until the connection ends.
-pub(crate) async fn serve(
-    stream: Box<dyn Connection>,
-    answer: Box<dyn Fn(Call) -> BoxFuture<'static, Result<Reply, Status>> + Send + Sync>,
-) {
+pub(crate) async fn serve(stream: Box<dyn Connection>, answer: Services) {
     let service = hyper::service::service_fn(move |call| {
         answer(call).map(|reply| Ok::<_, Infallible>(reply.unwrap_or_else(Status::into_http)))
     });

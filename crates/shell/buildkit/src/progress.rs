@@ -95,7 +95,7 @@ impl Progress {
     }
 
     /// Vertexes and warnings are never left out: the Dockerfile bounds their number.
-    fn push(&self, mut event: Event) {
+    pub(crate) fn push(&self, mut event: Event) {
         let mut queue = locked(&self.0.0);
         match &mut event {
             Event::Log(_) | Event::Status(_) if queue.bytes >= QUEUE_BYTES_MAX => return,

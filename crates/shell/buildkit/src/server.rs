@@ -19,11 +19,15 @@ use tonic::Status;
 use crate::grpc::{self, Call, Channel, Connection, Reply, replies, reply, request};
 use crate::progress::to_responses;
 use crate::proto::{self, Exporter, Name, PruneRequest, ReturnRequest, SolveRequest, UsageRecord};
-use crate::{Artifact, BackChannel, Backend, Failure, Job, Progress, locked, method};
+use crate::{Artifact, BackChannel, Backend, Failure, Job, Placement, Progress, locked, method};
 
 /// Clones share everything.
 #[derive(Clone)]
-pub struct Server(Arc<Shared>);
+pub struct Server {
+    shared: Arc<Shared>,
+    /// Of one connection.
+    placement: Option<Placement>,
+}
 
 struct Shared {
     backend: Arc<dyn Backend>,
@@ -56,11 +60,13 @@ impl Drop for Ending {
 impl Server {
     #[must_use]
     pub fn new(backend: Arc<dyn Backend>) -> Self {
-        Self(Arc::new(Shared { backend, builds: Mutex::default(), channels: <_>::default() }))
+        let shared = Shared { backend, builds: Mutex::default(), channels: <_>::default() };
+        Self { shared: Arc::new(shared), placement: None }
     }
 
     /// Answers gRPC on a connection until it ends.
-    pub async fn serve(self, stream: Box<dyn Connection>) {
+    pub async fn serve(mut self, stream: Box<dyn Connection>, placement: Option<Placement>) {
+        self.placement = placement;
         grpc::serve(stream, Box::new(move |call| self.clone().answer(call).boxed())).await;
     }
 
@@ -69,13 +75,13 @@ impl Server {
         struct Listed(Server, String);
         impl Drop for Listed {
             fn drop(&mut self) {
-                self.0.0.channels.send_modify(|all| drop(all.remove(&self.1)));
+                self.0.shared.channels.send_modify(|all| drop(all.remove(&self.1)));
             }
         }
         let Ok((channel, connection)) = Channel::open(stream).await else { return };
         let (id, shared_key) =
             (grpc::value(&headers, method::CHANNEL_ID), grpc::value(&headers, method::SHARED_KEY));
-        self.0
+        self.shared
             .channels
             .send_modify(|all| drop(all.insert(id.clone(), BackChannel { channel, shared_key })));
         let _listed = Listed(self, id);
@@ -87,7 +93,7 @@ impl Server {
         if id.is_empty() {
             return Ok(None);
         }
-        let mut channels = self.0.channels.subscribe();
+        let mut channels = self.shared.channels.subscribe();
         match timeout(MEETING_LIMIT, channels.wait_for(|all| all.contains_key(id))).await {
             Ok(Ok(all)) => Ok(all.get(id).cloned()),
             _ => Err(format!("no active session for {id}").into()),
@@ -99,7 +105,7 @@ impl Server {
         for build in self.builds().iter().filter(|build| build.ended.initialized()) {
             locked(&build.artifacts).clear();
         }
-        self.0.backend.prune(choice).await
+        self.shared.backend.prune(choice).await
     }
 
     async fn answer(self, call: Call) -> Result<Reply, Status> {
@@ -130,7 +136,7 @@ impl Server {
             method::USAGE => {
                 let proto::UsageRequest { filter, age_limit } = request(call).await?;
                 let choice = PruneRequest { filter, keep_duration: age_limit, ..<_>::default() };
-                reply(proto::Usage { records: self.0.backend.usage(choice).await? })
+                reply(proto::Usage { records: self.shared.backend.usage(choice).await? })
             }
             method::PRUNE => replies(
                 futures::stream::iter(self.prune(request(call).await?).await?).map(Ok).boxed(),
@@ -144,8 +150,8 @@ impl Server {
         let proto::Empty {} = request(call).await?;
         Ok(proto::Worker {
             id: "shoal".into(),
-            labels: BTreeMap::from([(GATEWAY_LABEL.into(), self.0.backend.host_gateway())]),
-            platforms: vec![self.0.backend.platform().into()],
+            labels: BTreeMap::from([(GATEWAY_LABEL.into(), self.shared.backend.host_gateway())]),
+            platforms: vec![self.shared.backend.platform().into()],
             version: Some(proto::Version {
                 package: "shoal".into(),
                 version: PROTOCOL_VERSION.into(),
@@ -175,7 +181,7 @@ impl Server {
         } else {
             self.run_frontend(job.clone(), &request.frontend, request.frontend_inputs).await?
         };
-        Ok(self.0.backend.export(&job, artifact).await?)
+        Ok(self.shared.backend.export(&job, artifact).await?)
     }
 
     async fn job(&self, build: &Build) -> Result<Job, Failure> {
@@ -200,15 +206,16 @@ impl Server {
             client: self.back_channel(&request.session).await?,
             policy: self.back_channel(&request.policy_session).await?,
             progress: build.progress.clone(),
+            placement: self.placement.clone(),
         })
     }
 
     fn builds(&self) -> Vec<Arc<Build>> {
-        locked(&self.0.builds).values().filter_map(Weak::upgrade).collect()
+        locked(&self.shared.builds).values().filter_map(Weak::upgrade).collect()
     }
 
     fn build(&self, id: &str) -> Result<Arc<Build>, Status> {
-        let mut builds = locked(&self.0.builds);
+        let mut builds = locked(&self.shared.builds);
         if let Some(known) = builds.get(id).and_then(Weak::upgrade) {
             return Ok(known);
         }

@@ -29,6 +29,23 @@ fn a_node_takes_the_cache_of_another_until_it_is_pruned() {
 }
 
 #[test]
+fn a_labelled_node_builds_for_every_manager() {
+    let lab = joined(2, 1).unwrap();
+    let has_built = |number| run(lab.host(number), "builder du").contains("RUN");
+    run(lab.host(1), "node update --label-add shoal.builder=true h3");
+    for manager in [lab.host(1), lab.host(2)] {
+        let id = build(manager, &format!("echo {} >out", manager.name())).unwrap();
+        assert_eq!(run(manager, &format!("run --rm {id} sh -c cat<out")), manager.name());
+    }
+    let failure = build(lab.host(2), "exit 3").unwrap_err().to_string();
+    assert!(failure.contains(">>> RUN exit 3"), "{failure}");
+    assert_eq!([1, 2, 3].map(has_built), [false, false, true]);
+    run(lab.host(1), "node update --availability pause h3");
+    build(lab.host(1), "true").unwrap();
+    assert!(has_built(1));
+}
+
+#[test]
 fn the_cache_outlives_a_crash_and_keeps_its_limit() {
     let lab = Lab::new(1).unwrap();
     let host = lab.host(1);

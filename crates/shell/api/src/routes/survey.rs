@@ -80,7 +80,7 @@ fn span(request: &ApiRequest) -> Result<Span, Fault> {
 }
 
 /// Asks the node of that name, or all without one. An error names its node.
-fn ask_nodes<T: DeserializeOwned>(
+pub(crate) fn ask_nodes<T: DeserializeOwned>(
     turn: &Turn,
     name: &str,
     path: String,

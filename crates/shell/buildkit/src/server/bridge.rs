@@ -73,7 +73,7 @@ impl Server {
                 match self.input(&source)? {
                     Input::Artifact(known) => known,
                     Input::Remote(url) => {
-                        self.0.backend.fetch(&job, &url, (!unpacks).then_some(name)).await?
+                        self.shared.backend.fetch(&job, &url, (!unpacks).then_some(name)).await?
                     }
                 }
             }
@@ -104,7 +104,7 @@ impl Server {
         for (name, definition) in inputs {
             job.inputs.insert(name, self.input(&only_source(&definition)?.0)?);
         }
-        self.0.backend.solve(&job).await
+        self.shared.backend.solve(&job).await
     }
 
     fn input(&self, SourceOp { identifier, attrs }: &SourceOp) -> Result<Input, Failure> {

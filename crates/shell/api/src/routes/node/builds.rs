@@ -4,6 +4,7 @@
 //! Invariant: a connection that is taken over needs the right of its strongest call.
 
 pub(crate) mod classic;
+pub(crate) mod placement;
 
 use std::sync::Arc;
 
@@ -40,7 +41,8 @@ impl Builds {
 
 pub(crate) async fn grpc(server: Server, request: ApiRequest) -> Answer {
     let protocol = server.builds().protocol.clone();
-    upgrade(request, |stream| protocol.serve(Box::new(stream)).boxed())
+    let placement = placement::for_request(server, &request);
+    upgrade(request, |stream| protocol.serve(Box::new(stream), Some(placement)).boxed())
 }
 
 pub(crate) async fn session(server: Server, request: ApiRequest) -> Answer {

@@ -42,6 +42,7 @@ pub(crate) async fn build(server: Server, request: ApiRequest) -> Answer {
         exporters: exporters(query)?,
         logins: logins(&request).unwrap_or_default(),
         client: builds.protocol.back_channel(query.get("session")).await.map_err(refusal)?,
+        placement: Some(super::placement::for_request(server.clone(), &request)),
         ..Job::default()
     };
     let mut context = None;

@@ -1,0 +1,69 @@
+//! Builds that another node performs.
+//!
+//! Owns: which builds may go, and getting their image back. Does not know: which node is chosen.
+//! Invariant: the image is on this node when the build ends, as if it had been built here.
+
+use std::time::Duration;
+
+use buildkit::Failure;
+use ports::runtime::Runtime;
+
+use crate::artifact::Outcome;
+use crate::options::Options;
+use crate::{Build, Result, export};
+
+impl Build<'_> {
+    /// `None`: this node builds.
+    pub(crate) async fn delegate(self, options: &Options) -> Result<Option<Outcome>> {
+        let Some((place, name)) = self.job.placement.as_ref().zip(self.portable_name(options))
+        else {
+            return Ok(None);
+        };
+        let Some((node, connection)) = place().await? else { return Ok(None) };
+        let vertex = self.job.vertex(&format!("[internal] build on node {node}"));
+        vertex.run(async { Ok(()) }).await?;
+        let response = buildkit::client::delegate(connection, self.job).await?;
+        let id = response
+            .get(export::ID_KEYS[0])
+            .ok_or_else(|| format!("node {node} names no image"))?;
+        self.job
+            .vertex(&format!("fetching the image from node {node}"))
+            .run(self.take_back(&name, id))
+            .await
+            .map(Some)
+    }
+
+    /// The name by which the image comes back, unless the build needs something of this node.
+    fn portable_name(self, options: &Options) -> Option<String> {
+        let job = self.job;
+        let is_portable = job.client.is_some()
+            && job.policy.is_none()
+            && job.inputs.is_empty()
+            && job.entitlements.is_empty()
+            && job.attr("requestid").is_empty()
+            && matches!(options.plan.network.as_str(), "" | "none")
+            && options.plan.target_platform.is_like(&options.plan.build_platform);
+        match &job.exporters[..] {
+            [only] if is_portable && only.kind == "moby" => export::names(only).ok()?.pop(),
+            _ => None,
+        }
+    }
+
+    async fn take_back(self, name: &str, id: &str) -> Result<Outcome> {
+        // The record of the name may reach this node a moment later.
+        for _ in 0..TRIES_MAX {
+            if self.node().shared_image(name).is_some_and(|image| image.id == id) {
+                self.node().provide_image(name).await.map_err(Failure::new)?;
+            }
+            if let Some(image) = self.runtime().find_image(id).await.map_err(Failure::new)? {
+                let snapshot = self.runtime().pin_image(id).await.map_err(Failure::new)?;
+                return Ok(Outcome::Image { config_json: image.config_json, snapshot });
+            }
+            tokio::time::sleep(PAUSE).await;
+        }
+        Err(format!("{name} was built, but the cluster does not know it as {id}").into())
+    }
+}
+
+const TRIES_MAX: u32 = 200;
+const PAUSE: Duration = Duration::from_millis(50);
