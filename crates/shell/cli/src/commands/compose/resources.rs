@@ -92,6 +92,8 @@ impl Context<'_> {
             let Some(maker) = builds.iter().find(|name| self.project.image(name) == image) else {
                 return self.ensure_image(&image, policy, service).await;
             };
+            // A wrong policy is an error, and no reason to build.
+            pulls(policy, service, false)?;
             let is_built =
                 is_forced(maker) || self.ensure_image(&image, policy, service).await.is_err();
             wanted.borrow_mut().extend(is_built.then_some(*maker));
@@ -104,15 +106,7 @@ impl Context<'_> {
 
     async fn ensure_image(&self, name: &str, policy: &str, service: &Node) -> Result<(), CliError> {
         let is_there = self.image_id(name).await?.is_some();
-        let pulls = match policy {
-            "never" | "build" => false,
-            "" | "missing" => !is_there,
-            // A node keeps no time of the last pull, and asking for a known image costs little.
-            "always" | "refresh" | "daily" | "weekly" => true,
-            _ if policy.starts_with("every_") => true,
-            _ => return Err(service["pull_policy"].error("write always, missing or never").into()),
-        };
-        let result = if pulls && service["image"].is_set() {
+        let result = if pulls(policy, service, is_there)? && service["image"].is_set() {
             let platform = service["platform"].is_set().then(|| service["platform"].text());
             let pulled = self.ask(async |daemon| image::fetch(daemon, name, platform, true).await);
             self.board.step(&format!("image {name}"), ("Pulling", "Pulled"), pulled).await.map(drop)
@@ -177,4 +171,15 @@ impl Context<'_> {
         let path = format!("/{kind}/create");
         self.board.step(&line, ("Creating", "Created"), self.post(&path, &body)).await.map(drop)
     }
+}
+
+fn pulls(policy: &str, service: &Node, is_there: bool) -> Result<bool, CliError> {
+    Ok(match policy {
+        "never" | "build" => false,
+        "" | "missing" => !is_there,
+        // A node keeps no time of the last pull, and asking for a known image costs little.
+        "always" | "refresh" | "daily" | "weekly" => true,
+        _ if policy.starts_with("every_") => true,
+        _ => return Err(service["pull_policy"].error("write always, missing or never").into()),
+    })
 }
