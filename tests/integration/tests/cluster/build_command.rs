@@ -68,8 +68,12 @@ fn options_of_a_build_reach_its_steps_and_its_results() {
     assert!(site.shoal("builder du").contains("echo"));
     site.shoal("builder prune -af --keep-storage 1g");
     assert_ne!(site.shoal("builder du -q"), "");
-    site.shoal("builder prune -af");
-    assert_eq!(site.shoal("builder du -q"), "");
+    for kind in ["builder", "system"] {
+        progress("-q");
+        assert!(site.shoal("system df").contains("Build Cache"));
+        site.shoal(&format!("{kind} prune -af"));
+        assert_eq!(site.shoal("builder du -q"), "");
+    }
 }
 
 #[test]

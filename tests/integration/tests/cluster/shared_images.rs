@@ -94,7 +94,8 @@ fn an_image_outlives_the_node_that_made_it() {
     assert!(run(manager, "service inspect web").contains(&format!("{APP}:latest@{id}")));
 
     // The name moves on, and the service keeps the image that it has pinned.
-    let newer = make(lab.host(2), APP, APP, 1_000);
+    run(lab.host(2), &format!("create --name source {APP}"));
+    let newer = run(lab.host(2), &format!("commit source {APP}"));
     builder.cut().unwrap();
     builder.kill().unwrap();
     late.join(manager, "worker").unwrap();
