@@ -10,6 +10,7 @@ mod erased;
 pub mod latencies;
 pub mod link;
 pub mod network;
+pub mod peers;
 pub mod runtime;
 pub mod store;
 
