@@ -6,6 +6,7 @@
 //! Ask again: after every operation, observation or changed assignment.
 
 pub mod keep;
+pub mod word;
 
 use std::sync::Arc;
 

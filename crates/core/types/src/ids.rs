@@ -76,6 +76,8 @@ typed_id!(/// Identity of a network.
 
 typed_id!(/// Identity of a secret or a config.
     DataId);
+typed_id!(/// Identity of a volume of the cluster; a name that is used again gets another one.
+    VolumeId);
 
 impl NetworkId {
     /// The predefined networks that every node has: the host's own, none at all, and the node's

@@ -36,6 +36,8 @@ mod service;
 mod size;
 mod spec;
 mod task;
+mod volume;
+pub mod volume_policy;
 pub mod wishes;
 
 pub use absent::Absent;
@@ -64,7 +66,7 @@ pub use encryption::{
 pub use fault::{ErrorCode, Fault};
 pub use generic::GenericResources;
 pub use guest::{Guest, is_servable_name};
-pub use ids::{ClusterId, DataId, NetworkId, NodeId, ServiceId, TaskId};
+pub use ids::{ClusterId, DataId, NetworkId, NodeId, ServiceId, TaskId, VolumeId};
 pub use image_name::ImageName;
 pub use local_network::{LocalNetwork, local_option};
 pub use log_address::{LogAddress, SHIPPING_DRIVERS};
@@ -91,6 +93,11 @@ pub use spec::{
     TaskSpec, UpdateConfig, UpdateOrder,
 };
 pub use task::{Claims, Slot, SlotKey, Tally, Task, TaskState, TaskStatus};
+pub use volume::{
+    ArrivalKind, JobOutcome, LocalVolume, NodeVolumes, ReplicaReport, ReplicaState, Volume,
+    VolumeAction, VolumeArrival, VolumeJob, VolumePhase,
+};
+pub use volume_policy::{BackupKeep, BackupPolicy, VolumePolicy};
 
 /// When an object was made and last changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

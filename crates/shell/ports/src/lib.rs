@@ -13,6 +13,7 @@ pub mod network;
 pub mod peers;
 pub mod runtime;
 pub mod store;
+pub mod volumes;
 
 pub use changes::{Batch, ChangeLog, Cursor, EntryEvents};
 pub use clock::Clock;

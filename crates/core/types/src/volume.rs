@@ -1,0 +1,276 @@
+//! A named volume that its tasks follow: where it is, and what nodes report of it.
+//!
+//! Owns: the record in the store, and the reports that stay in the leader's memory.
+//! Does not know: files, rounds, or who decides. Invariant: a generation has one home.
+
+use base::{Millis, Timestamp};
+
+use crate::{Labels, NodeId, ServiceId, VolumeId, VolumePolicy};
+
+/// The record of a volume. It changes when the volume's place does, never with a round.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Volume {
+    pub id: VolumeId,
+    pub name: String,
+    /// Counts the changes of this record.
+    pub version: u64,
+    /// Raised with each change of the home; begins at 1.
+    pub generation: u64,
+    /// `None` until the first task is placed.
+    pub home: Option<NodeId>,
+    /// The node that takes rounds: for `shoal.copies`, or as the target of a move.
+    pub holder: Option<NodeId>,
+    /// The holder has had a whole round of this generation.
+    pub holder_is_whole: bool,
+    pub phase: VolumePhase,
+    /// Labels of the mounts over those of the volume itself; only those of [`VolumePolicy`].
+    pub labels: Labels,
+    /// Services whose tasks follow it.
+    pub services: Vec<ServiceId>,
+    /// Services that mount this name on another node, and keep their own data there.
+    pub apart: Vec<ServiceId>,
+    /// The node that it is to move to.
+    pub target: Option<NodeId>,
+    /// A user has allowed a start without the home, whatever is lost.
+    pub accepts_loss: bool,
+    /// The way by which this generation came to its home.
+    pub arrival: Option<VolumeArrival>,
+    /// Work that is under way.
+    pub job: Option<VolumeJob>,
+    /// The result of the last job or move.
+    pub outcome: Option<JobOutcome>,
+    /// The schedule of backups counts from here: the last attempt, or the record's creation.
+    pub backup_tried: Timestamp,
+    pub backup_done: Option<Timestamp>,
+}
+
+/// Step of a volume's life. Tasks run in the first two only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VolumePhase {
+    Open = 1,
+    /// A move begins: the home sends one round after the other.
+    CatchingUp = 2,
+    /// Its tasks are being stopped, for a move or a job.
+    Stopping = 3,
+    /// Its tasks have stopped: the home sends the last round.
+    Sealing = 4,
+    /// The new home turns its copy into the volume.
+    Opening = 5,
+    /// Its tasks have stopped: the home replaces the data, as the job says.
+    Replacing = 6,
+}
+
+/// A change of the home.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VolumeArrival {
+    pub from: NodeId,
+    pub at: Timestamp,
+    pub kind: ArrivalKind,
+    /// Of a failover: the moment of the copy, and a bound of the writes that it lacks.
+    pub copy_of: Option<Timestamp>,
+    pub loss: Option<Millis>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ArrivalKind {
+    /// The old home has sealed it: the copy opens at once.
+    Move = 1,
+    /// The old home is silent: the copy opens when the holder's word has run out.
+    Failover = 2,
+    /// The old home is silent, there was no copy, and a user has accepted an empty volume.
+    Empty = 3,
+}
+
+/// Work for one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VolumeJob {
+    /// Unique for the volume.
+    pub number: u64,
+    pub node: NodeId,
+    pub action: VolumeAction,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum VolumeAction {
+    Backup,
+    /// Restores the last backup up to `at`: in place, or with a name as another volume.
+    Restore {
+        at: Option<Timestamp>,
+        name: Option<String>,
+    },
+    /// Exchanges the data with that of a kept volume on the home.
+    Use {
+        kept: String,
+    },
+}
+
+/// The end of a job, in words for the user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct JobOutcome {
+    pub number: u64,
+    pub result: Result<String, String>,
+}
+
+/// Everything that a node reports of volumes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeVolumes {
+    pub free_bytes: u64,
+    /// All named volumes of the node, kept ones included.
+    pub local: Vec<LocalVolume>,
+    /// One for each volume of the cluster that the node has anything of, or an order for.
+    pub replicas: Vec<ReplicaReport>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LocalVolume {
+    pub name: String,
+    pub labels: Labels,
+    pub size_bytes: Option<u64>,
+    /// It is mounted from elsewhere: tmpfs, nfs, cifs, a device or a bind.
+    pub is_external: bool,
+    /// Of kept data: why it was put aside.
+    pub kept: Option<String>,
+}
+
+/// One node's part of a volume.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaReport {
+    pub id: VolumeId,
+    pub name: String,
+    /// Of the data on this node.
+    pub generation: u64,
+    pub state: ReplicaState,
+    /// Time since the last whole round was frozen; `None`: not known.
+    pub copy_age: Option<Millis>,
+    /// Of a holder: time since the home's last sign; `None`: none since this daemon began.
+    pub home_silence: Option<Millis>,
+    /// Of a home: the pause and the bytes of the last round.
+    pub pause: Option<Millis>,
+    pub round_bytes: u64,
+    /// A lasting reason against copies, such as a user's container or a full disk. It ends a move.
+    pub problem: Option<String>,
+    /// A remark for `volume ls`, such as that whole files are read.
+    pub remark: Option<String>,
+    pub outcome: Option<JobOutcome>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplicaState {
+    /// Containers may use it.
+    Open,
+    /// Open, and a round of the move to this holder took less than a second.
+    CaughtUp { holder: NodeId },
+    /// The holder has the last round; `version` is that of the record that asked for it.
+    Sealed { version: u64 },
+    /// A copy without a whole round.
+    Partial,
+    /// A copy that can be opened.
+    Whole,
+}
+
+impl Volume {
+    /// A record without a home.
+    #[must_use]
+    pub fn new(id: VolumeId, name: String, now: Timestamp) -> Self {
+        Self {
+            id,
+            name,
+            version: 0,
+            generation: 1,
+            home: None,
+            holder: None,
+            holder_is_whole: false,
+            phase: VolumePhase::Open,
+            labels: Labels::new(),
+            services: Vec::new(),
+            apart: Vec::new(),
+            target: None,
+            accepts_loss: false,
+            arrival: None,
+            job: None,
+            outcome: None,
+            backup_tried: now,
+            backup_done: None,
+        }
+    }
+
+    /// Reads the labels; wrong ones count as left out.
+    #[must_use]
+    pub fn policy(&self) -> VolumePolicy {
+        VolumePolicy::parse(&self.labels).unwrap_or_default()
+    }
+
+    /// `true` if its tasks run only while a manager or the holder answers.
+    #[must_use]
+    pub fn is_leased(&self) -> bool {
+        self.holder.is_some() && self.policy().is_copied
+    }
+}
+
+impl VolumePhase {
+    pub const ALL: [Self; 6] = [
+        Self::Open,
+        Self::CatchingUp,
+        Self::Stopping,
+        Self::Sealing,
+        Self::Opening,
+        Self::Replacing,
+    ];
+
+    #[must_use]
+    pub fn admits_tasks(self) -> bool {
+        matches!(self, Self::Open | Self::CatchingUp)
+    }
+}
+
+impl VolumeAction {
+    /// `true` if it changes the volume's data, and so waits for [`VolumePhase::Replacing`].
+    #[must_use]
+    pub fn replaces_data(&self) -> bool {
+        matches!(self, Self::Restore { name: None, .. } | Self::Use { .. })
+    }
+}
+
+impl ReplicaState {
+    #[must_use]
+    pub fn is_copy(self) -> bool {
+        matches!(self, Self::Partial | Self::Whole)
+    }
+
+    #[must_use]
+    pub fn is_open(self) -> bool {
+        matches!(self, Self::Open | Self::CaughtUp { .. })
+    }
+}
+
+impl ReplicaReport {
+    /// A report without figures.
+    #[must_use]
+    pub fn new(id: VolumeId, name: String, generation: u64, state: ReplicaState) -> Self {
+        Self {
+            id,
+            name,
+            generation,
+            state,
+            copy_age: None,
+            home_silence: None,
+            pause: None,
+            round_bytes: 0,
+            problem: None,
+            remark: None,
+            outcome: None,
+        }
+    }
+}
+
+impl NodeVolumes {
+    #[must_use]
+    pub fn replica(&self, id: VolumeId) -> Option<&ReplicaReport> {
+        self.replicas.iter().find(|replica| replica.id == id)
+    }
+
+    #[must_use]
+    pub fn named(&self, name: &str) -> Option<&LocalVolume> {
+        self.local.iter().find(|local| local.name == name)
+    }
+}

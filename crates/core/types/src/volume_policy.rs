@@ -1,0 +1,187 @@
+//! The labels of a volume: copies and backups.
+//!
+//! Owns: their names, defaults and the form of their values. Does not know: how they are followed.
+//! Invariant: a label that would have no effect is refused.
+
+use base::Millis;
+
+use crate::wishes::TIME_ZONE;
+use crate::{Fault, Labels, Schedule, parse_duration};
+
+/// `off`: tasks do not follow the volume. Also a label of services.
+pub const FOLLOW: &str = "shoal.follow-volume";
+pub const COPIES: &str = "shoal.copies";
+pub const MAX_LOSS: &str = "shoal.max-loss";
+pub const BACKUP: &str = "shoal.backup";
+pub const BACKUP_SCHEDULE: &str = "shoal.backup-schedule";
+pub const BACKUP_KEEP: &str = "shoal.backup-keep";
+pub const BACKUP_BEFORE: &str = "shoal.backup-before";
+pub const BACKUP_SECRET: &str = "shoal.backup-secret";
+const OF_BACKUPS: [&str; 5] =
+    [BACKUP_SCHEDULE, BACKUP_KEEP, BACKUP_BEFORE, BACKUP_SECRET, TIME_ZONE];
+
+/// A task with a copied volume is killed this long after the last question that was answered.
+pub const LEASE: Millis = Millis::from_secs(15);
+/// The lease by a clock that runs 5 % faster.
+pub const WORD: Millis = Millis(15_750);
+
+const MAX_LOSS_DEFAULT: Millis = Millis::from_secs(30);
+/// Signs of life are a second apart, so that a loss is not known more exactly.
+const MAX_LOSS_MIN: Millis = Millis::from_secs(3);
+const ROUND_PERIOD_MAX: Millis = Millis::from_secs(10);
+
+/// The labels of a volume, read.
+#[derive(Clone, Debug, PartialEq)]
+pub struct VolumePolicy {
+    pub follows: bool,
+    pub is_copied: bool,
+    pub max_loss: Millis,
+    pub backup: Option<BackupPolicy>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct BackupPolicy {
+    /// An absolute path, or `s3://bucket/prefix`.
+    pub target: String,
+    pub schedule: Schedule,
+    pub keep: BackupKeep,
+    /// A shell command for the task's container.
+    pub before: Option<String>,
+    /// Name of the secret with the key of S3.
+    pub secret: Option<String>,
+}
+
+/// Numbers of hours, days, weeks, months and years of which the last backup is kept.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BackupKeep {
+    pub hours: u32,
+    pub days: u32,
+    pub weeks: u32,
+    pub months: u32,
+    pub years: u32,
+}
+
+impl Default for VolumePolicy {
+    fn default() -> Self {
+        Self { follows: true, is_copied: false, max_loss: MAX_LOSS_DEFAULT, backup: None }
+    }
+}
+
+impl VolumePolicy {
+    /// `true` if [`Self::parse`] reads this label.
+    #[must_use]
+    pub fn reads(label: &str) -> bool {
+        [FOLLOW, COPIES, MAX_LOSS, BACKUP].contains(&label) || OF_BACKUPS.contains(&label)
+    }
+
+    /// # Errors
+    /// Names the label, and what would be right.
+    pub fn parse(labels: &Labels) -> Result<Self, Fault> {
+        let is_copied = match labels.get(COPIES).map(String::as_str) {
+            None | Some("0") => false,
+            Some("1") => true,
+            Some(other) => return Err(Fault::invalid(COPIES, format!("`{other}`: write 0 or 1"))),
+        };
+        let max_loss = labels.get(MAX_LOSS).map(|text| parse_duration(text)).transpose();
+        let max_loss = match max_loss.map_err(|message| Fault::invalid(MAX_LOSS, message))? {
+            Some(_) if !is_copied => return Err(needs(MAX_LOSS, "shoal.copies=1")),
+            Some(loss) if loss < MAX_LOSS_MIN => {
+                return Err(Fault::invalid(MAX_LOSS, "write 3s or more"));
+            }
+            given => given.unwrap_or(MAX_LOSS_DEFAULT),
+        };
+        let policy = Self {
+            follows: parse_follow(labels)?,
+            is_copied,
+            max_loss,
+            backup: parse_backup(labels)?,
+        };
+        match policy.protection() {
+            Some(label) if !policy.follows => Err(needs(label, "shoal.follow-volume=on")),
+            _ => Ok(policy),
+        }
+    }
+
+    /// Time between two rounds.
+    #[must_use]
+    pub fn round_period(&self) -> Millis {
+        Millis(self.max_loss.0 / 3).min(ROUND_PERIOD_MAX)
+    }
+
+    /// The first label that asks for copies or backups.
+    #[must_use]
+    pub fn protection(&self) -> Option<&'static str> {
+        self.is_copied.then_some(COPIES).or(self.backup.as_ref().map(|_| BACKUP))
+    }
+}
+
+pub(crate) fn parse_follow(labels: &Labels) -> Result<bool, Fault> {
+    match labels.get(FOLLOW).map(String::as_str) {
+        None | Some("on") => Ok(true),
+        Some("off") => Ok(false),
+        Some(other) => Err(Fault::invalid(FOLLOW, format!("`{other}`: write on or off"))),
+    }
+}
+
+fn needs(label: &str, other: &str) -> Fault {
+    Fault::invalid(label, format!("needs {other}"))
+}
+
+fn parse_backup(labels: &Labels) -> Result<Option<BackupPolicy>, Fault> {
+    let Some(target) = labels.get(BACKUP).cloned() else {
+        let stray = OF_BACKUPS.into_iter().find(|label| labels.contains_key(*label));
+        return stray.map_or(Ok(None), |label| Err(needs(label, BACKUP)));
+    };
+    let is_bucket =
+        target.strip_prefix("s3://").is_some_and(|rest| rest.starts_with(char::is_alphanumeric));
+    if !is_bucket && !target.starts_with('/') {
+        return Err(Fault::invalid(
+            BACKUP,
+            format!("`{target}`: write /FOLDER or s3://BUCKET/PREFIX"),
+        ));
+    }
+    let secret = labels.get(BACKUP_SECRET).cloned();
+    match (is_bucket, &secret) {
+        (true, None) => {
+            return Err(needs(BACKUP, "shoal.backup-secret, the secret with the key of S3"));
+        }
+        (false, Some(_)) => return Err(needs(BACKUP_SECRET, "a target of the form s3://BUCKET")),
+        _ => {}
+    }
+    let text = |label: &str, default| labels.get(label).map_or(default, String::as_str);
+    let schedule = Schedule::parse(text(BACKUP_SCHEDULE, "@daily"), text(TIME_ZONE, ""))
+        .map_err(|message| Fault::invalid(BACKUP_SCHEDULE, message))?;
+    let keep = text(BACKUP_KEEP, "7d 4w 12m");
+    let keep = parse_keep(keep).ok_or_else(|| {
+        Fault::invalid(
+            BACKUP_KEEP,
+            format!("`{keep}`: write numbers with h, d, w, m or y, as in 7d 4w 12m"),
+        )
+    })?;
+    Ok(Some(BackupPolicy {
+        target,
+        schedule,
+        keep,
+        before: labels.get(BACKUP_BEFORE).cloned(),
+        secret,
+    }))
+}
+
+fn parse_keep(text: &str) -> Option<BackupKeep> {
+    let mut keep = BackupKeep::default();
+    for word in text.split_whitespace() {
+        let (number, unit) = word.split_at_checked(word.len() - 1)?;
+        let field = match unit {
+            "h" => &mut keep.hours,
+            "d" => &mut keep.days,
+            "w" => &mut keep.weeks,
+            "m" => &mut keep.months,
+            "y" => &mut keep.years,
+            _ => return None,
+        };
+        if std::mem::replace(field, number.parse().ok()?) != 0 {
+            return None;
+        }
+    }
+    (keep != BackupKeep::default()).then_some(keep)
+}
