@@ -142,6 +142,8 @@ pub struct ReplicaReport {
     pub state: ReplicaState,
     /// Time since the last whole round was frozen; `None`: not known.
     pub copy_age: Option<Millis>,
+    /// Of a whole copy: that moment by the home's clock, for people only.
+    pub copy_of: Option<Timestamp>,
     /// Of a holder: time since the home's last sign; `None`: none since this daemon began.
     pub home_silence: Option<Millis>,
     /// Of a home: the pause and the bytes of the last round.
@@ -253,6 +255,7 @@ impl ReplicaReport {
             generation,
             state,
             copy_age: None,
+            copy_of: None,
             home_silence: None,
             pause: None,
             round_bytes: 0,

@@ -112,10 +112,12 @@ pub(crate) struct Container {
     pub(crate) given: Mutex<Vec<MountedDataFile>>,
     /// Until when it may run without a word of the managers, if that has an end.
     pub(crate) lease: AtomicU64,
+    /// End of the lease of its volumes; zero without one.
+    pub(crate) kill_at: AtomicU64,
     /// The last checks of its health, oldest first.
     checks: watch::Sender<Vec<HealthReport>>,
     /// Features that the container's shim says it has.
-    features: AtomicU32,
+    pub(crate) features: AtomicU32,
 }
 
 impl Container {
@@ -143,6 +145,7 @@ impl Container {
             control: Mutex::new(None),
             given: Mutex::new(Vec::new()),
             lease: AtomicU64::new(0),
+            kill_at: AtomicU64::new(0),
             checks: watch::Sender::new(Vec::new()),
             // No shim of the first release has a standalone container.
             features: AtomicU32::new(u32::from(record.standalone().is_some())),
@@ -328,6 +331,7 @@ impl Container {
             .arg(&self.dir)
             .env_clear()
             .env(shim::LEASE_VARIABLE, self.lease.load(Ordering::Relaxed).to_string())
+            .env(shim::KILL_AT_VARIABLE, self.kill_at.load(Ordering::Relaxed).to_string())
             .env(shim::READERS_VARIABLE, readers.to_string())
             .envs(shim::open_files::variable())
             .current_dir("/")
@@ -451,7 +455,7 @@ impl Container {
                 return;
             }
             Report::Health(report) => return self.add_check(report),
-            Report::Output { .. } | Report::Lagged { .. } => return,
+            Report::Output { .. } | Report::Lagged { .. } | Report::Frozen(_) => return,
             Report::Started { pid, at_ms, .. } => {
                 Phase::Running { pid, started_at: Timestamp(at_ms) }
             }

@@ -5,12 +5,15 @@
 //! Invariant: a volume is there when its record is; a folder without one is a leftover of a
 //! creation that did not finish. One that a container has is never removed.
 
+mod exchange;
+mod writers;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 
 use ports::runtime::RuntimeError;
 use serde::{Deserialize, Serialize};
@@ -18,9 +21,11 @@ use shim::executor::propagation;
 use shim::files;
 use types::Labels;
 
+pub use self::writers::VolumeWriters;
 use crate::events::{Events, RuntimeEvent};
 use crate::fail::{invalid, io_failed, refused};
 use crate::now_ms;
+use crate::tracker::Tracker;
 
 /// One volume, as it was made.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +41,20 @@ pub struct Volume {
     /// Made without a name, for one container.
     #[serde(default)]
     pub anonymous: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mark: Option<VolumeMark>,
+    /// The reason why its data was put aside under this name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept: Option<String>,
+}
+
+/// Names the volume of the cluster whose data this is.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VolumeMark {
+    pub id: String,
+    pub generation: u64,
+    /// The job that brought this data, which must not be done twice.
+    pub job: Option<u64>,
 }
 
 /// The volumes of one node.
@@ -43,6 +62,10 @@ pub struct Volume {
 pub(crate) struct VolumeStore {
     dir: PathBuf,
     turn: Mutex<()>,
+    /// Runs while some volume is copied.
+    tracker: Mutex<Weak<Tracker>>,
+    /// Told when a named volume comes or goes.
+    changed: tokio::sync::watch::Sender<()>,
     pub(crate) events: Events,
 }
 
@@ -50,7 +73,13 @@ impl VolumeStore {
     pub(crate) fn open(data_dir: &Path) -> Result<Self, RuntimeError> {
         let dir = data_dir.join("volumes");
         fs::create_dir_all(&dir).map_err(io_failed("make the directory of volumes", &dir))?;
-        Ok(Self { dir, turn: Mutex::new(()), events: Events::default() })
+        Ok(Self {
+            dir,
+            turn: Mutex::new(()),
+            tracker: Mutex::default(),
+            changed: Default::default(),
+            events: Events::default(),
+        })
     }
 
     fn turn(&self) -> MutexGuard<'_, ()> {
@@ -74,7 +103,13 @@ impl VolumeStore {
             return Ok(None);
         }
         let path = self.dir.join(name).join(RECORD);
-        files::read_record(&path).map_err(io_failed("read a volume's record", &path))
+        let found =
+            files::read_record(&path).map_err(io_failed("read a volume's record", &path))?;
+        // The folder's name counts: a crash may come between its change and that of the record.
+        Ok(found.map(|volume: Volume| match volume.name == name {
+            true => volume,
+            false => volume.into_kept(name, "was replaced"),
+        }))
     }
 
     pub(crate) fn list(&self) -> Result<Vec<Volume>, RuntimeError> {
@@ -107,6 +142,7 @@ impl VolumeStore {
         };
         made().map_err(io_failed("create the volume", &dir))?;
         drop(turn);
+        self.changed.send_if_modified(|()| !volume.anonymous);
         self.events.tell(|| RuntimeEvent::VolumeCreated(volume.name.clone()));
         Ok(volume)
     }
@@ -158,10 +194,12 @@ impl VolumeStore {
             // Else the files of a server would be removed with it.
             return Err(refused("remove the volume", format!("{name} is still mounted")));
         }
+        let is_named = self.find(name).ok().flatten().is_some_and(|volume| !volume.anonymous);
         // First the record: what is left after a crash counts as none.
         let removed = fs::remove_file(dir.join(RECORD)).and_then(|()| fs::remove_dir_all(&dir));
         removed.map_err(io_failed("remove the volume", &dir))?;
         drop(turn);
+        self.changed.send_if_modified(|()| is_named);
         self.events.tell(|| RuntimeEvent::VolumeRemoved(name.to_owned()));
         Ok(())
     }

@@ -17,8 +17,9 @@ pub const VERSION: u8 = 1;
 pub const FRAME_BYTES_MAX: usize = 64 * 1024;
 
 /// Feature level of a shim of this version, reported in its greeting. A shim of the first release
-/// reports none: it has no streams, no files and no health checks.
-pub const FEATURES: u32 = 1;
+/// reports none: it has no streams, no files and no health checks. Below 2 it neither freezes
+/// nor kills at a time.
+pub const FEATURES: u32 = 2;
 
 /// Bytes of output or input in one frame.
 pub const PIECE_BYTES_MAX: usize = 32 * 1024;
@@ -46,6 +47,14 @@ pub enum Request {
     /// The container may run until then, by the host's `CLOCK_BOOTTIME`; then the shim stops it,
     /// unless it is told again.
     Lease { until_ms: u64 },
+    /// Kill the container at that time of the same clock, unless told again; zero: never.
+    KillAt { at_ms: u64 },
+    /// Stop all processes until then, or until this connection ends.
+    Freeze { until_ms: u64 },
+    /// Put off the end of this connection's freeze, if that has not come.
+    KeepFrozen { until_ms: u64 },
+    /// End this connection's freeze.
+    Thaw,
 }
 
 /// Streams of a program that a connection asks for, and how it wants them.
@@ -95,6 +104,8 @@ pub enum Report {
     Lagged { bytes: u64 },
     /// A check of the container's health has ended.
     Health(HealthReport),
+    /// Answer to `Freeze`: all stand still. To `Thaw`: they did until now.
+    Frozen(bool),
 }
 
 /// One check, and how things stand after it.
@@ -198,6 +209,10 @@ impl Request {
                 frame(RESIZE, &[rows.to_le_bytes(), columns.to_le_bytes()].concat())
             }
             Self::Lease { until_ms } => frame(LEASE, &until_ms.to_le_bytes()),
+            Self::KillAt { at_ms } => frame(KILL_AT, &at_ms.to_le_bytes()),
+            Self::Freeze { until_ms } => frame(FREEZE, &until_ms.to_le_bytes()),
+            Self::KeepFrozen { until_ms } => frame(KEEP_FROZEN, &until_ms.to_le_bytes()),
+            Self::Thaw => frame(THAW, &[]),
             Self::File(piece) => {
                 let mut payload = piece.number.to_le_bytes().to_vec();
                 payload.push(u8::from(piece.last));
@@ -252,6 +267,7 @@ impl Report {
                 frame(OUTPUT, &payload)
             }
             Self::Lagged { bytes } => frame(LAGGED, &bytes.to_le_bytes()),
+            Self::Frozen(is_so) => frame(FROZEN, &[u8::from(*is_so)]),
             Self::Health(health) => {
                 payload.extend(health.began_ms.to_le_bytes());
                 payload.extend(health.ended_ms.to_le_bytes());
@@ -322,6 +338,10 @@ fn parse_request(kind: u8, mut payload: Payload<'_>) -> Result<Option<Request>, 
             mode: u32::from_le_bytes(payload.take()?),
             bytes: payload.rest.to_vec(),
         })),
+        KILL_AT => Some(Request::KillAt { at_ms: u64::from_le_bytes(payload.take()?) }),
+        FREEZE => Some(Request::Freeze { until_ms: u64::from_le_bytes(payload.take()?) }),
+        KEEP_FROZEN => Some(Request::KeepFrozen { until_ms: u64::from_le_bytes(payload.take()?) }),
+        THAW => Some(Request::Thaw),
         LEASE => Some(Request::Lease { until_ms: u64::from_le_bytes(payload.take()?) }),
         _ => None,
     })
@@ -338,6 +358,7 @@ fn parse_report(kind: u8, mut payload: Payload<'_>) -> Result<Option<Report>, Fr
             bytes: payload.rest.to_vec(),
         }),
         LAGGED => Some(Report::Lagged { bytes: u64::from_le_bytes(payload.take()?) }),
+        FROZEN => Some(Report::Frozen(payload.take::<1>()? != [0])),
         HEALTH => Some(Report::Health(HealthReport {
             began_ms: u64::from_le_bytes(payload.take()?),
             ended_ms: u64::from_le_bytes(payload.take()?),
@@ -420,6 +441,10 @@ const RESIZE: u8 = 6;
 const FILE: u8 = 7;
 const LEASE: u8 = 8;
 const HANG_UP: u8 = 9;
+const KILL_AT: u8 = 10;
+const FREEZE: u8 = 11;
+const KEEP_FROZEN: u8 = 12;
+const THAW: u8 = 13;
 const HELLO: u8 = 129;
 const STARTED: u8 = 130;
 const FAILED: u8 = 131;
@@ -427,6 +452,7 @@ const EXITED: u8 = 132;
 const OUTPUT: u8 = 133;
 const LAGGED: u8 = 134;
 const HEALTH: u8 = 135;
+const FROZEN: u8 = 136;
 
 #[cfg(test)]
 mod tests {
@@ -457,6 +483,16 @@ mod tests {
                 Report::Exited { code: 137, oom: true, at_ms: 4 },
             ),
         ]
+    }
+
+    #[test]
+    fn frames_of_freezes_keep_their_bytes() {
+        let time = |kind: u8| vec![10, 0, 0, 0, 1, kind, 7, 0, 0, 0, 0, 0, 0, 0];
+        assert_eq!(Request::KillAt { at_ms: 7 }.encode(), time(10));
+        assert_eq!(Request::Freeze { until_ms: 7 }.encode(), time(11));
+        assert_eq!(Request::KeepFrozen { until_ms: 7 }.encode(), time(12));
+        assert_eq!(Request::Thaw.encode(), [2, 0, 0, 0, 1, 13]);
+        assert_eq!(Report::Frozen(true).encode(), [3, 0, 0, 0, 1, 136, 1]);
     }
 
     type Recorded<T> = Vec<(&'static str, T)>;

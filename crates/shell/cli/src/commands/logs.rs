@@ -236,7 +236,7 @@ pub(super) fn tail(text: &str) -> Result<Option<u64>, CliError> {
 }
 
 /// A length of time before now, a number of seconds since 1970, or a date.
-fn time(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, CliError> {
+pub(super) fn time(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, CliError> {
     if text.is_empty() {
         return Ok(Timestamp::ZERO);
     }

@@ -188,6 +188,12 @@ pub(super) async fn info(
         Some(format) => print_one(format, &info_json(&info))?,
         None => print(&info_text(&info, build))?,
     }
+    if format.is_none()
+        && info.swarm.control_available
+        && let Some(line) = super::volume::cluster::info_line(daemon).await
+    {
+        print(&format!(" {line}\n"))?;
+    }
     for warning in warnings(&info) {
         eprintln!("WARNING: {warning}");
     }

@@ -3,6 +3,8 @@
 //! Owns: what is asked and shown of volumes. Does not know: how one is kept.
 //! Invariant: nothing is removed that a person was to be asked about first.
 
+pub(crate) mod cluster;
+
 use std::collections::BTreeMap;
 
 use clap::Subcommand;
@@ -32,6 +34,8 @@ pub(crate) enum Command {
     Rm(Rm),
     /// Remove volumes that no container has
     Prune(Prune),
+    #[command(flatten)]
+    Cluster(cluster::Command),
 }
 
 #[derive(clap::Args, Debug)]
@@ -52,6 +56,9 @@ pub(crate) struct Create {
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Ls {
+    /// Those of all nodes, with their copies and backups; filters are name and node
+    #[arg(long)]
+    pub(crate) cluster: bool,
     #[command(flatten)]
     pub(crate) filters: Filters,
     #[command(flatten)]
@@ -87,6 +94,8 @@ pub(crate) struct Prune {
 pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), CliError> {
     match command {
         Command::Create(args) => create(daemon, &args).await,
+        Command::Cluster(command) => cluster::run(daemon, command).await,
+        Command::Ls(args) if args.cluster => cluster::ls(daemon, &args).await,
         Command::Ls(args) => ls(daemon, &args).await,
         Command::Inspect(args) => inspect(daemon, &args).await,
         Command::Rm(args) => rm(daemon, &args).await,

@@ -19,6 +19,7 @@ mod service;
 pub mod stats;
 mod swarm;
 mod task;
+mod volume;
 
 use base::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,7 @@ pub use service::{
 pub use swarm::{Init, Join, JoinTokens, KeyLag, NetworkKeys, Swarm, SwarmSpec, UnlockKey};
 pub use task::{AttachedNetwork, Attachment, ContainerStatus, PortStatus, Task, TaskStatus};
 pub use types::{container_id, container_id_of, task_of_container};
+pub use volume::ClusterVolume;
 
 /// Version of an object, which an update must name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

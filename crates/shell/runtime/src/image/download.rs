@@ -14,6 +14,13 @@ use super::reach::{Line, Way};
 use crate::ContainerRuntime;
 use crate::fail::{failed, invalid, refused};
 
+/// A client for a server, with this node's authorities and proxies. It follows no redirection, and
+/// each request needs a limit of time.
+pub fn http_client(server: &Url) -> Result<reqwest::Client, RuntimeError> {
+    let way = if server.scheme() == "http" { Way::Plain } else { Way::Checked };
+    Ok(Line::new(server.authority(), way)?.patient)
+}
+
 impl ContainerRuntime {
     /// The body of the answer to a GET of `url`; without a scheme that is HTTP.
     pub async fn download(&self, url: &str) -> Result<BoxStream<io::Result<Bytes>>, RuntimeError> {

@@ -11,6 +11,7 @@ use std::os::unix::net::UnixStream;
 
 use nix::poll::PollFlags;
 
+use super::hold::Hold;
 use crate::proto::{Attach, Decoder, PIECE_BYTES_MAX, Report, Request};
 
 pub(super) struct Client {
@@ -20,12 +21,13 @@ pub(super) struct Client {
     attached: Option<Attach>,
     /// Of the output, since it was told so.
     missed: u64,
+    pub(super) hold: Option<Hold>,
 }
 
 impl Client {
     pub(super) fn new(stream: UnixStream, greeting: Vec<u8>) -> Self {
         let decoder = Decoder::default();
-        Self { stream, decoder, out: greeting, attached: None, missed: 0 }
+        Self { stream, decoder, out: greeting, attached: None, missed: 0, hold: None }
     }
 
     pub(super) fn attach(&mut self, attach: Attach) {

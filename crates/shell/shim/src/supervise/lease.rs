@@ -21,8 +21,7 @@ pub(super) struct Lease {
 impl Lease {
     /// As long as the daemon has said when it started this shim.
     pub(super) fn new(plan: launch::Lease) -> Self {
-        let until = std::env::var(crate::LEASE_VARIABLE).ok().and_then(|text| text.parse().ok());
-        Self { plan, until: until.unwrap_or_default(), is_told: false }
+        Self { plan, until: given(crate::LEASE_VARIABLE).unwrap_or_default(), is_told: false }
     }
 
     pub(super) fn is_over(&self) -> bool {
@@ -36,10 +35,8 @@ impl Lease {
         }
     }
 
-    /// When to look again: waits do not count the time that the host sleeps.
     pub(super) fn deadline(&self) -> Instant {
-        let left = Duration::from_millis(self.until.saturating_sub(now()));
-        Instant::now() + left.min(Duration::from_secs(1))
+        instant_of(self.until)
     }
 
     /// The signal that is due now.
@@ -57,7 +54,17 @@ impl Lease {
     }
 }
 
-fn now() -> u64 {
+/// A time that the daemon has put into the environment.
+pub(super) fn given(variable: &str) -> Option<u64> {
+    std::env::var(variable).ok()?.parse().ok()
+}
+
+/// The instant at which to look again: waits do not count the time that the host sleeps.
+pub(super) fn instant_of(until: u64) -> Instant {
+    Instant::now() + Duration::from_millis(until.saturating_sub(now()).min(1_000))
+}
+
+pub(super) fn now() -> u64 {
     let now = clock_gettime(ClockId::CLOCK_BOOTTIME);
     now.map_or(0, |now| u64::try_from(Duration::from(now).as_millis()).unwrap_or(u64::MAX))
 }

@@ -8,7 +8,9 @@
 
 mod clients;
 mod health;
+mod hold;
 mod lease;
+mod requests;
 mod streams;
 
 use std::collections::VecDeque;
@@ -20,10 +22,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use nix::sys::signal::{SigSet, Signal, kill};
+use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
-use nix::unistd::{Pid, setsid};
+use nix::unistd::setsid;
 
 use self::clients::Client;
 use self::health::Checks;
@@ -37,7 +39,7 @@ use crate::files::{self, ExitRecord, FORMAT, StartRecord, StateRecord};
 use crate::launch::Launch;
 use crate::logfile::LogWriter;
 use crate::process::ProcessIdentity;
-use crate::proto::{FEATURES, HealthReport, Report, Request};
+use crate::proto::{FEATURES, HealthReport, Report};
 use crate::sys::prctl;
 use crate::{InheritedFiles, READERS_VARIABLE, SHIMS_GROUP, volumes};
 
@@ -66,6 +68,8 @@ struct Shim {
     checked: VecDeque<Report>,
     given: Option<IncomingDataFiles>,
     lease: Option<Lease>,
+    /// End of the lease of its volumes, in milliseconds of `CLOCK_BOOTTIME`.
+    kill_at: Option<u64>,
     /// Readers that are still to attach before the output is read, and until when they may.
     awaited: u32,
     awaited_until: Instant,
@@ -130,6 +134,7 @@ impl Shim {
             checked: VecDeque::new(),
             given: None,
             lease: None,
+            kill_at: lease::given(crate::KILL_AT_VARIABLE).filter(|at| *at > 0),
             awaited,
             awaited_until: Instant::now(),
             move_at: None,
@@ -164,14 +169,16 @@ impl Shim {
     fn run(mut self) -> i32 {
         let received = self.receive_files();
         self.lease = self.launch.more.lease.take().map(Lease::new);
+        let is_late = self.lease.as_ref().is_some_and(Lease::is_over)
+            || self.kill_at.is_some_and(|at| at <= lease::now());
         let started = received
             .map_err(|error| StartFailure::step("receive secrets and configs", &error))
-            .and_then(|()| match &self.lease {
-                Some(lease) if lease.is_over() => {
+            .and_then(|()| match is_late {
+                true => {
                     let error = io::Error::other("no manager has been heard for too long");
                     Err(StartFailure::step("start what must not run twice", &error))
                 }
-                _ => Ok(()),
+                false => Ok(()),
             })
             .and_then(|()| self.open_log())
             .and_then(|log| Ok((log, container::start(&self.dir, &self.launch, &self.cgroups)?)));
@@ -334,11 +341,13 @@ impl Shim {
         fds.extend(self.clients.iter().map(|c| PollFd::new(c.as_fd(), c.events(takes_input))));
         let output = checks.as_ref().and_then(|checks| checks.output());
         fds.extend(output.map(|fd| PollFd::new(fd, PollFlags::POLLIN)));
-        let check = checks.as_ref().map(|checks| checks.deadline());
+        // A check waits for the end of a hold, and loses no turn as in a pause.
+        let check = self.hold_ends().or(checks.as_ref().map(|checks| checks.deadline()));
         let reader = self.awaits_reader().then_some(self.awaited_until);
         let due = [check, reader, self.move_at, self.lease.as_ref().map(Lease::deadline)]
             .into_iter()
             .flatten()
+            .chain(self.kill_at.map(lease::instant_of))
             .min();
         let timeout = due.map_or(timeout, |due| {
             let left = due.saturating_duration_since(Instant::now());
@@ -360,15 +369,15 @@ impl Shim {
         streams.pass_input();
         self.accept();
         self.serve_clients(Some(streams));
+        let checks = checks.filter(|_| self.hold_ends().is_none());
         if let Some(report) = checks.and_then(|checks| checks.turn(&self.cgroups)) {
             self.tell_health(report);
         }
-        if let Some(signal) = self.lease.as_mut().and_then(Lease::due) {
-            eprintln!("shoal shim: no manager has been heard for too long: signal {signal}");
-            self.signal(signal);
-            // A paused container must end, too.
-            let _ = self.cgroups.thaw(&self.launch.cgroup);
-        }
+        self.perform_due();
+    }
+
+    fn hold_ends(&self) -> Option<Instant> {
+        self.clients.iter().filter_map(|client| Some(client.hold.as_ref()?.deadline())).min()
     }
 
     fn tell_health(&mut self, report: HealthReport) {
@@ -437,59 +446,6 @@ impl Shim {
             self.awaited = 0;
         }
         self.clients = clients;
-    }
-
-    fn perform(&mut self, client: &mut Client, request: Request, streams: Option<&mut Streams>) {
-        match (request, streams) {
-            (Request::Attach(attach), Some(streams)) => {
-                client.attach(attach);
-                self.awaited = self.awaited.saturating_sub(1);
-                if attach.recent {
-                    for (stderr, bytes) in streams.recent() {
-                        client.pass_on(stderr, bytes);
-                    }
-                }
-            }
-            (Request::Input(bytes), Some(streams)) => streams.type_in(&bytes),
-            (Request::CloseInput, Some(streams)) => streams.close_input(),
-            (Request::Resize { rows, columns }, Some(streams)) => streams.resize(rows, columns),
-            (Request::File(piece), _) => {
-                if let Some(Err(error)) = self.given.as_mut().map(|given| given.take(piece)) {
-                    eprintln!("shoal shim: a secret or config: {error}");
-                }
-            }
-            (Request::Signal(number), _) => self.signal(number),
-            (Request::Lease { until_ms }, _) => {
-                self.lease.iter_mut().for_each(|lease| lease.prolong(until_ms));
-            }
-            (Request::HangUp, _) => {
-                if let Some(Report::Started { pid, .. }) = &self.latest {
-                    let (group, session) = (&self.launch.cgroup, *pid as i32);
-                    self.cgroups.signal_session(group, session, Signal::SIGHUP);
-                }
-            }
-            (Request::KillAll, _) => {
-                self.signal(libc::SIGKILL);
-                // The kernel kills the rest of the pid namespace with its first process; this is
-                // for a process that was moved out of it.
-                if self.launch.more.join.is_none() {
-                    for pid in self.cgroups.processes(&self.launch.cgroup) {
-                        let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
-                    }
-                }
-            }
-            (_, None) => {}
-        }
-    }
-
-    /// Only what runs has anybody to signal; it is not reaped yet, so the number is still its own.
-    fn signal(&self, number: i32) {
-        if let Some(Report::Started { pid, .. }) = &self.latest
-            && (1..=64).contains(&number)
-        {
-            // SAFETY: kill takes two numbers; real-time signals have no name in nix.
-            unsafe { libc::kill(*pid as i32, number) };
-        }
     }
 
     fn broadcast(&mut self, report: Report) {

@@ -13,7 +13,7 @@ use membership::Node;
 use runtime::Volume;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use types::{ErrorCode, Fault, Labels};
+use types::{ErrorCode, Fault, Labels, VolumePolicy};
 
 use super::{about, fault};
 
@@ -80,12 +80,29 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> Answer {
         return Err(Fault::new(ErrorCode::NotFound, message)
             .hint("the driver local mounts nfs, cifs and tmpfs, too"));
     }
+    check_policy(&node, &wanted)?;
     let mut volume = Volume::default();
     (volume.options, volume.labels) = (wanted.driver_opts, wanted.labels);
     let made = node.runtime.create_volume(&wanted.name, volume).await;
     let made = made.map_err(|error| fault(&error))?;
     about(&request, &made.name);
     Ok(engine::created(&shown(&node, &made)))
+}
+
+/// Refuses labels that would promise a copy or a backup which is never made.
+fn check_policy(node: &Node, wanted: &VolumeRequest) -> Result<(), Fault> {
+    let policy = VolumePolicy::parse(&wanted.labels)?;
+    let Some(label) = policy.protection() else { return Ok(()) };
+    let known = find(node, &wanted.name).ok().map(|known| VolumePolicy::parse(&known.labels).ok());
+    let problem = match known {
+        _ if wanted.name.is_empty() => "give the volume a name",
+        _ if !wanted.driver_opts.is_empty() => "not for a volume that is mounted from elsewhere",
+        Some(known) if known != Some(policy) => {
+            "the volume exists, and its labels do not change: set it in the service's mount"
+        }
+        _ => return Ok(()),
+    };
+    Err(Fault::invalid(label, problem))
 }
 
 pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
@@ -110,7 +127,9 @@ pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
     let all = filters.flag("all")?.unwrap_or(false) || request.version() < (1, 42);
     let (mut removed, mut bytes) = (Vec::new(), 0);
     for volume in node.runtime.volumes().map_err(|error| fault(&error))? {
+        // Kept data never has a container, and is the last of its kind: it goes by its name only.
         let wanted = (all || volume.anonymous)
+            && volume.kept.is_none()
             && filters.labels("label", &volume.labels)
             && (filters.values("label!").is_empty() || !filters.labels("label!", &volume.labels));
         if wanted && !node.runtime.is_volume_used(&volume.name) {

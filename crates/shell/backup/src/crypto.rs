@@ -1,0 +1,142 @@
+//! Keys and IDs of a repository.
+//!
+//! Owns: `IV || AES-256-CTR || Poly1305-AES`, and the key files. Does not know: what is sealed.
+//! Invariant: nothing is decrypted before its MAC is checked.
+
+use std::{fmt, io};
+
+use aes::cipher::{BlockEncrypt, KeyInit, KeyIvInit, StreamCipher};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use ring::rand::SystemRandom;
+use ring::{digest, hmac};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use subtle::ConstantTimeEq;
+
+use crate::bad;
+
+/// SHA-256: of a blob's plain bytes, or of a file as it is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub(crate) struct Id(pub(crate) [u8; 32]);
+
+impl Id {
+    pub(crate) fn of(bytes: &[u8]) -> Self {
+        let mut id = [0; 32];
+        id.copy_from_slice(digest::digest(&digest::SHA256, bytes).as_ref());
+        Self(id)
+    }
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl From<Id> for String {
+    fn from(id: Id) -> Self {
+        id.to_string()
+    }
+}
+
+impl TryFrom<String> for Id {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let byte = |at: usize| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+        let bytes: Option<Vec<u8>> = (0..text.len()).step_by(2).map(byte).collect();
+        bytes.and_then(|bytes| bytes.try_into().ok()).map(Self).ok_or("not 64 hexadecimal digits")
+    }
+}
+
+/// 32 bytes for AES-256, then `k` and `r` of the MAC.
+pub(crate) struct Key([u8; 64]);
+
+impl Key {
+    /// The master key of a new repository. It follows from the password, which is random, so that
+    /// two nodes that begin a repository at the same time begin the same.
+    pub(crate) fn derive(password: &str, place: &str) -> Self {
+        let (mut key, secret) = ([0; 64], hmac::Key::new(hmac::HMAC_SHA512, password.as_bytes()));
+        key.copy_from_slice(hmac::sign(&secret, place.as_bytes()).as_ref());
+        Self(key)
+    }
+
+    /// A key file with this key.
+    pub(crate) fn wrap(&self, password: &str) -> io::Result<Vec<u8>> {
+        let [encrypt, k, r] = [0..32, 32..48, 48..64].map(|part| STANDARD.encode(&self.0[part]));
+        let master = json!({ "mac": { "k": k, "r": r }, "encrypt": encrypt }).to_string();
+        let mut file = json!({
+            "created": jiff::Timestamp::now().to_string(), "username": "shoal", "hostname": "shoal",
+            "kdf": "scrypt", "N": 32_768, "r": 8, "p": 1, "salt": STANDARD.encode(random::<64>()?),
+        });
+        file["data"] =
+            STANDARD.encode(Self::of_user(&file, password)?.seal(master.as_bytes())?).into();
+        Ok(file.to_string().into_bytes())
+    }
+
+    /// The key in a key file.
+    pub(crate) fn unwrap(file: &[u8], password: &str) -> io::Result<Self> {
+        let file: Value = serde_json::from_slice(file)?;
+        let master = Self::of_user(&file, password)?.open(&decoded(&file["data"]))?;
+        let master: Value = serde_json::from_slice(&master)?;
+        let parts = [&master["encrypt"], &master["mac"]["k"], &master["mac"]["r"]].map(decoded);
+        parts.concat().try_into().map(Self).map_err(|_| bad("a key of another length"))
+    }
+
+    fn of_user(file: &Value, password: &str) -> io::Result<Self> {
+        let [n, r, p] = ["N", "r", "p"].map(|name| file[name].as_u64().unwrap_or(0));
+        let unfit = || bad("a key with other parameters than restic's");
+        // At most 256 MiB of memory, and some seconds.
+        if !n.is_power_of_two() || n < 1024 || n.saturating_mul(r) > 1 << 21 || p > 64 {
+            return Err(unfit());
+        }
+        let params = scrypt::Params::new(n.ilog2() as u8, r as u32, p as u32, 64);
+        let (mut key, params, salt) =
+            ([0; 64], params.map_err(|_| unfit())?, decoded(&file["salt"]));
+        scrypt::scrypt(password.as_bytes(), &salt, &params, &mut key).map_err(|_| unfit())?;
+        Ok(Self(key))
+    }
+
+    pub(crate) fn seal(&self, plain: &[u8]) -> io::Result<Vec<u8>> {
+        let iv = random::<16>()?;
+        let mut sealed = [&iv, plain, &[0; 16]].concat();
+        let (text, mac) = sealed[16..].split_at_mut(plain.len());
+        self.crypt(&iv, text);
+        mac.copy_from_slice(&self.mac(&iv, text));
+        Ok(sealed)
+    }
+
+    pub(crate) fn open(&self, sealed: &[u8]) -> io::Result<Vec<u8>> {
+        let damaged = || bad("it is damaged, or of another key");
+        let (iv, rest) = sealed.split_first_chunk::<16>().ok_or_else(damaged)?;
+        let (text, mac) = rest.split_last_chunk::<16>().ok_or_else(damaged)?;
+        if !bool::from(self.mac(iv, text).ct_eq(mac)) {
+            return Err(damaged());
+        }
+        let mut plain = text.to_vec();
+        self.crypt(iv, &mut plain);
+        Ok(plain)
+    }
+
+    fn crypt(&self, iv: &[u8; 16], bytes: &mut [u8]) {
+        ctr::Ctr128BE::<aes::Aes256>::new(self.0[..32].into(), iv.into()).apply_keystream(bytes);
+    }
+
+    fn mac(&self, iv: &[u8; 16], text: &[u8]) -> [u8; 16] {
+        let mut key = [&self.0[48..], iv].concat();
+        aes::Aes128::new(self.0[32..48].into()).encrypt_block((&mut key[16..]).into());
+        poly1305::Poly1305::new(key[..].into()).compute_unpadded(text).into()
+    }
+}
+
+fn decoded(text: &Value) -> Vec<u8> {
+    STANDARD.decode(text.as_str().unwrap_or_default()).unwrap_or_default()
+}
+
+pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    let filled = ring::rand::SecureRandom::fill(&SystemRandom::new(), &mut bytes);
+    filled.map(|()| bytes).map_err(|_| io::Error::other("the system gives no random bytes"))
+}

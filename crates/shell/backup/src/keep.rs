@@ -1,0 +1,48 @@
+//! The choice of backups to keep.
+//!
+//! Owns: the meaning of `7d 4w 12m`, in UTC. Does not know: repositories, or the present time.
+//! Invariant: the last backup stays, and so do all of the 24 hours before it: a backup of data that
+//! was just damaged must not push out the good one of the same day.
+
+use std::collections::BTreeSet;
+
+use base::Timestamp;
+use types::volume_policy::BackupKeep;
+
+/// Indexes of those to keep, of times in milliseconds with the oldest first. Only hours, days and so
+/// on that have a backup count.
+pub(crate) fn decide_kept(times: &[u64], keep: BackupKeep) -> BTreeSet<usize> {
+    let recent = times.last().map_or(0, |last| last.saturating_sub(DAY));
+    let mut kept: BTreeSet<usize> = (0..times.len()).filter(|at| times[*at] >= recent).collect();
+    let periods = |time: u64| {
+        let (year, month, ..) = Timestamp(time).civil();
+        // Weeks begin on Monday; 1970 began on a Thursday.
+        [time / HOUR, time / DAY, (time / DAY + 3) / 7, year * 12 + month, year]
+    };
+    let counts = [keep.hours, keep.days, keep.weeks, keep.months, keep.years];
+    for (unit, count) in counts.into_iter().enumerate() {
+        let mut lasts: Vec<usize> = (0..times.len()).rev().collect();
+        lasts.dedup_by_key(|at| periods(times[*at])[unit]);
+        kept.extend(lasts.into_iter().take(count as usize));
+    }
+    kept
+}
+
+const HOUR: u64 = 3_600_000;
+const DAY: u64 = 24 * HOUR;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_of_each_period_stays_and_all_of_the_last_day() {
+        // Twice a day, up to Wednesday, 11 March 1970.
+        let times: Vec<u64> = (0..140).map(|at| at * 12 * HOUR).collect();
+        let keep = BackupKeep { days: 3, weeks: 3, months: 12, ..BackupKeep::default() };
+        let shown = |at: usize| Timestamp(times[at]).to_string()[5..13].to_owned();
+        let kept: Vec<String> = decide_kept(&times, keep).into_iter().map(shown).collect();
+        let expected = "01-31T12 02-28T12 03-01T12 03-08T12 03-09T12 03-10T12 03-11T00 03-11T12";
+        assert_eq!(kept.join(" "), expected);
+    }
+}

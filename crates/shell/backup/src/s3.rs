@@ -1,0 +1,217 @@
+//! A bucket of S3, or of a server that speaks its protocol.
+//!
+//! Owns: the form of the secret with the key, requests, and their retries.
+//! Does not know: repositories.
+//! Invariant: the key comes from the secret alone, and neither it nor a signed address is in a
+//! message.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::time::Duration;
+
+use reqwest::{Client, RequestBuilder, Url};
+use rusty_s3::actions::ListObjectsV2;
+use rusty_s3::{Credentials, S3Action, UrlStyle};
+use tokio::runtime::Handle;
+
+use crate::bad;
+use crate::target::FILE_BYTES_MAX;
+
+/// A server, and the key for it.
+#[derive(Debug)]
+pub struct BucketAccess {
+    pub endpoint: Url,
+    region: String,
+    key: Credentials,
+}
+
+#[derive(Debug)]
+pub struct Bucket {
+    bucket: rusty_s3::Bucket,
+    /// Empty, or with a slash at its end.
+    prefix: String,
+    key: Credentials,
+    client: Client,
+    runtime: Handle,
+}
+
+impl BucketAccess {
+    /// Reads lines of `NAME=value`, with the names of the variables of AWS's own tools.
+    pub fn parse(secret: &str) -> io::Result<Self> {
+        let wrong = |words: String| bad(format!("shoal.backup-secret: {words}"));
+        let mut values = BTreeMap::new();
+        let lines = (1..).zip(secret.lines().map(str::trim));
+        for (number, line) in lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')) {
+            let pair = line.trim_start_matches("export ").split_once('=');
+            let (name, value) =
+                pair.filter(|(name, _)| NAMES.contains(&name.trim())).ok_or_else(|| {
+                    wrong(format!(
+                        "line {number}: write NAME=value with one of {}",
+                        NAMES.join(", ")
+                    ))
+                })?;
+            values.insert(name.trim(), value.trim().trim_matches(['"', '\'']));
+        }
+        let [id, key, token, region, default_region, endpoint] =
+            NAMES.map(|name| values.remove(name));
+        let key = match (id.zip(key), token) {
+            (Some((id, key)), None) => Credentials::new(id, key),
+            (Some((id, key)), Some(token)) => Credentials::new_with_token(id, key, token),
+            (None, _) => return Err(wrong(format!("it needs {} and {}", NAMES[0], NAMES[1]))),
+        };
+        let region = region.or(default_region);
+        let amazon = region.map(|region| format!("https://s3.{region}.amazonaws.com"));
+        let neither = || wrong("it needs AWS_ENDPOINT_URL, or AWS_REGION for Amazon's S3".into());
+        let endpoint = Url::parse(endpoint.or(amazon.as_deref()).ok_or_else(neither)?).ok();
+        let endpoint = endpoint
+            .filter(|url| {
+                matches!(url.scheme(), "http" | "https") && !url.authority().contains('@')
+            })
+            .ok_or_else(|| wrong("AWS_ENDPOINT_URL: write https://HOST[:PORT]".into()))?;
+        Ok(Self { endpoint, region: region.unwrap_or("us-east-1").into(), key })
+    }
+}
+
+impl Bucket {
+    /// `place` is `BUCKET[/PREFIX]`. Requests run on `runtime`, while their caller blocks.
+    pub fn new(
+        place: &str,
+        access: BucketAccess,
+        client: Client,
+        runtime: Handle,
+    ) -> io::Result<Self> {
+        let mut parts = place.split('/').filter(|part| !part.is_empty());
+        let name = parts.next().unwrap_or_default().to_owned();
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+        if !name.chars().all(is_plain) || place.split('/').any(|part| matches!(part, "." | "..")) {
+            return Err(bad(format!("shoal.backup: `s3://{place}`: write s3://BUCKET/PREFIX")));
+        }
+        let bucket = rusty_s3::Bucket::new(access.endpoint, UrlStyle::Path, name, access.region);
+        let prefix = parts.flat_map(|part| [part, "/"]).collect();
+        Ok(Self {
+            bucket: bucket.map_err(io::Error::other)?,
+            prefix,
+            key: access.key,
+            client,
+            runtime,
+        })
+    }
+
+    pub(crate) fn name(&self) -> String {
+        format!("s3://{}/{}", self.bucket.name(), self.prefix).trim_end_matches('/').into()
+    }
+
+    pub(crate) fn put(&self, path: &str, bytes: Vec<u8>) -> io::Result<()> {
+        let url = self.bucket.put_object(Some(&self.key), &self.object(path)).sign(SIGNED_FOR);
+        let bytes = bytes::Bytes::from(bytes);
+        self.ask(|| self.client.put(url.clone()).body(bytes.clone())).map(drop)
+    }
+
+    pub(crate) fn get(&self, path: &str, part: Option<Range<u64>>) -> io::Result<Vec<u8>> {
+        let url = self.bucket.get_object(Some(&self.key), &self.object(path)).sign(SIGNED_FOR);
+        let range = part.map(|part| format!("bytes={}-{}", part.start, part.end.saturating_sub(1)));
+        self.ask(|| match &range {
+            Some(range) => self.client.get(url.clone()).header("range", range),
+            None => self.client.get(url.clone()),
+        })
+    }
+
+    pub(crate) fn remove(&self, path: &str) -> io::Result<()> {
+        let url = self.bucket.delete_object(Some(&self.key), &self.object(path)).sign(SIGNED_FOR);
+        self.ask(|| self.client.delete(url.clone())).map(drop)
+    }
+
+    pub(crate) fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        let (mut action, mut names) = (self.bucket.list_objects_v2(Some(&self.key)), Vec::new());
+        action.with_prefix(self.object(format!("{dir}/").trim_start_matches('/')));
+        for _ in 0..PAGES_MAX {
+            let page = self.ask(|| self.client.get(action.sign(SIGNED_FOR)))?;
+            let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&page));
+            let page = page.map_err(|error| bad(format!("the server's list: {error}")))?;
+            let own = page.contents.iter().filter_map(|object| object.key.rsplit('/').next());
+            names.extend(own.map(str::to_owned));
+            match page.next_continuation_token.filter(|token| !token.is_empty()) {
+                Some(token) => action.with_continuation_token(token),
+                None => return Ok(names),
+            }
+        }
+        Err(bad("the server's list has no end"))
+    }
+
+    fn object(&self, path: &str) -> String {
+        format!("{}{path}", self.prefix)
+    }
+
+    fn ask(&self, request: impl Fn() -> RequestBuilder) -> io::Result<Vec<u8>> {
+        let mut pauses = PAUSES_MS.into_iter().map(Duration::from_millis);
+        loop {
+            // As a task, which a runtime that shuts down ends.
+            let error = match self.runtime.block_on(self.runtime.spawn(send(request())))? {
+                Ok((200..300, body)) => return Ok(body),
+                Ok((status @ (408 | 429 | 500..), body)) => refusal(status, &body),
+                Ok((status, body)) => return Err(refusal(status, &body)),
+                Err(error) => io::Error::other(base::chain(&error.without_url()).to_string()),
+            };
+            std::thread::sleep(pauses.next().ok_or(error)?);
+        }
+    }
+}
+
+async fn send(request: RequestBuilder) -> reqwest::Result<(u16, Vec<u8>)> {
+    let (mut answer, mut body) = (request.timeout(REQUEST_LIMIT).send().await?, Vec::new());
+    while let Some(chunk) = answer.chunk().await?.filter(|_| (body.len() as u64) < FILE_BYTES_MAX) {
+        body.extend_from_slice(&chunk);
+    }
+    Ok((answer.status().as_u16(), body))
+}
+
+/// Only the code: the rest may repeat the request.
+fn refusal(status: u16, body: &[u8]) -> io::Error {
+    let body = String::from_utf8_lossy(body);
+    let code = body.split_once("<Code>").unwrap_or_default().1.chars();
+    let code: String = code.take_while(char::is_ascii_alphanumeric).take(64).collect();
+    let kind = if code == "NoSuchKey" { io::ErrorKind::NotFound } else { io::ErrorKind::Other };
+    io::Error::new(kind, format!("the server answers {status} {code}"))
+}
+
+const NAMES: [&str; 6] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AWS_REGION",
+    "AWS_DEFAULT_REGION",
+    "AWS_ENDPOINT_URL",
+];
+
+/// A pack at 1 Mbit/s.
+const REQUEST_LIMIT: Duration = Duration::from_secs(180);
+const PAUSES_MS: [u64; 4] = [250, 1_000, 3_000, 8_000];
+
+/// Longer than all tries together.
+const SIGNED_FOR: Duration = Duration::from_secs(1_800);
+
+/// Of 1,000 names each: packs of 160 TB.
+const PAGES_MAX: u32 = 10_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_secret_is_named_and_not_shown() {
+        let key = "# key\nexport AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY = 'hush='\n";
+        let access = BucketAccess::parse(&format!("{key}AWS_REGION=eu-west-1")).unwrap();
+        assert_eq!(access.endpoint.host_str(), Some("s3.eu-west-1.amazonaws.com"));
+        assert_eq!(access.key.secret(), "hush=");
+        for (text, words) in [
+            ("hush=".to_owned(), "line 1"),
+            (String::new(), "needs AWS_ACCESS_KEY_ID"),
+            (key.to_owned(), "needs AWS_ENDPOINT_URL"),
+            (format!("{key}AWS_ENDPOINT_URL=http://a:hush@localhost"), "write https://"),
+        ] {
+            let error = BucketAccess::parse(&text).unwrap_err().to_string();
+            assert!(error.contains(words) && !error.contains("hush"), "{error}");
+        }
+    }
+}

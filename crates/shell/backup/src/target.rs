@@ -1,0 +1,127 @@
+//! The place of a repository.
+//!
+//! Owns: files by their paths below it. Does not know: what they hold.
+//! Invariant: a file that was put is there as a whole, also after a power cut.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use crate::s3::Bucket;
+
+#[derive(Debug)]
+pub enum Target {
+    Folder(PathBuf),
+    S3(Box<Bucket>),
+}
+
+impl Target {
+    pub fn put(&self, path: &str, bytes: Vec<u8>) -> io::Result<()> {
+        self.about(
+            path,
+            match self {
+                Self::Folder(root) => write(root, Path::new(path), &bytes),
+                Self::S3(bucket) => bucket.put(path, bytes),
+            },
+        )
+    }
+
+    /// Reads a file, or a part of it.
+    pub fn get(&self, path: &str, part: Option<Range<u64>>) -> io::Result<Vec<u8>> {
+        self.about(
+            path,
+            match self {
+                Self::Folder(root) => read(&root.join(path), part.unwrap_or(0..FILE_BYTES_MAX)),
+                Self::S3(bucket) => bucket.get(path, part),
+            },
+        )
+    }
+
+    /// Names, without their folders, of the files in `dir` and in the folders that it has.
+    pub fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        self.about(
+            dir,
+            match self {
+                Self::Folder(root) => names(&root.join(dir), 1),
+                Self::S3(bucket) => bucket.list(dir),
+            },
+        )
+    }
+
+    pub fn remove(&self, path: &str) -> io::Result<()> {
+        self.about(
+            path,
+            match self {
+                Self::Folder(root) => {
+                    let path = root.join(path);
+                    fs::remove_file(&path).and_then(|()| sync_dir(path.parent().unwrap_or(root)))
+                }
+                Self::S3(bucket) => bucket.remove(path),
+            },
+        )
+    }
+
+    /// The same for each way to write it.
+    pub(crate) fn name(&self) -> String {
+        match self {
+            Self::Folder(root) => root.components().collect::<PathBuf>().display().to_string(),
+            Self::S3(bucket) => bucket.name(),
+        }
+    }
+
+    pub(crate) fn about<T>(&self, path: &str, result: io::Result<T>) -> io::Result<T> {
+        result.map_err(|error| {
+            io::Error::new(error.kind(), format!("{}/{path}: {error}", self.name()))
+        })
+    }
+}
+
+fn write(root: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let path = root.join(path);
+    let dir = path.parent().unwrap_or(root);
+    let new = dir.ancestors().take_while(|dir| !dir.exists()).count();
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    let mut file = tempfile::NamedTempFile::new_in(dir)?;
+    file.write_all(bytes)?;
+    file.as_file().sync_all()?;
+    file.persist(&path)?;
+    dir.ancestors().take(new + 1).try_for_each(sync_dir)
+}
+
+fn sync_dir(dir: &Path) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, Unsupported};
+    match File::open(dir)?.sync_all() {
+        // Some file systems of the network sync no directories.
+        Err(error) if matches!(error.kind(), InvalidInput | Unsupported) => Ok(()),
+        synced => synced,
+    }
+}
+
+fn read(path: &Path, part: Range<u64>) -> io::Result<Vec<u8>> {
+    let (mut file, mut bytes) = (File::open(path)?, Vec::new());
+    file.seek(SeekFrom::Start(part.start))?;
+    file.take(FILE_BYTES_MAX.min(part.end - part.start)).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+fn names(dir: &Path, depth: u8) -> io::Result<Vec<String>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut all = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        match entry.file_type()?.is_dir() {
+            true if depth > 0 => all.extend(names(&entry.path(), depth - 1)?),
+            true => {}
+            false => all.extend(entry.file_name().into_string()),
+        }
+    }
+    Ok(all)
+}
+
+/// Of a file or a blob: the list of a directory with two million names.
+pub(crate) const FILE_BYTES_MAX: u64 = 1 << 30;

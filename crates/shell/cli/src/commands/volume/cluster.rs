@@ -1,0 +1,235 @@
+//! The commands of `shoal volume` that ask the managers.
+//!
+//! Owns: the words for copies and backups. Does not know: how data is moved.
+//! Invariant: a copy or a backup that is only asked for does not count as one.
+
+use std::io;
+use std::time::Duration;
+
+use base::Timestamp;
+use clap::Subcommand;
+use engine::escaped;
+use engine::object::ClusterVolume;
+use serde_json::{Value, json};
+
+use crate::args::ListFormat;
+use crate::client::{Daemon, query};
+use crate::commands::{logs, now, print_line, unknown_filter};
+use crate::error::CliError;
+use crate::output::{List, Row, human, row_of};
+
+#[derive(Subcommand, Debug)]
+pub(crate) enum Command {
+    /// Move a volume and its tasks to another node
+    ///
+    /// The data is copied while the tasks run; they stop for the last changes only. Naming the
+    /// volume's present node calls a move off.
+    Move { volume: String, node: String },
+    /// Start the tasks of a volume whose node is lost
+    Start {
+        /// Take the copy however old it is; without a copy, an empty volume
+        #[arg(long, required = true)]
+        accept_loss: bool,
+        volume: String,
+    },
+    /// Put kept data in the place of its volume, whose present data is kept in turn
+    Use {
+        #[arg(value_name = "VOLUME.kept-TIME")]
+        kept: String,
+    },
+    /// Back up a volume now, to the target in its label shoal.backup
+    Backup { volume: String },
+    /// List the backups of a volume; without a name, the volumes that have none
+    Backups {
+        /// Print the password with which restic reads the backups
+        #[arg(long, conflicts_with_all = ["format", "quiet"])]
+        key: bool,
+        #[command(flatten)]
+        format: ListFormat,
+        volume: Option<String>,
+    },
+    /// Restore the last backup of a volume
+    ///
+    /// Without --as its tasks stop meanwhile, and the present data is kept as VOLUME.kept-TIME.
+    Restore {
+        /// The last backup up to this time (2026-12-24T18:00:00Z), or up to so long ago (36h)
+        #[arg(long, value_name = "TIME")]
+        at: Option<String>,
+        /// Make a new volume of this name on the same node, and leave the tasks running
+        #[arg(long = "as", value_name = "NAME")]
+        name: Option<String>,
+        volume: String,
+    },
+}
+
+pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), CliError> {
+    let (volume, action) = match command {
+        Command::Move { volume, node } => (volume, format!("move?node={}", escaped(&node))),
+        Command::Start { volume, accept_loss } => {
+            (volume, format!("start?accept-loss={accept_loss}"))
+        }
+        Command::Use { kept } => (kept, "use".into()),
+        Command::Backup { volume } => (volume, "backup".into()),
+        Command::Restore { at, name, volume } => {
+            // An empty variable in a script must not mean "the last backup, in place".
+            let given = [("--at", &at), ("--as", &name)];
+            if let Some((flag, _)) = given.iter().find(|(_, value)| value.as_deref() == Some("")) {
+                return Err(CliError::usage(flag, "it is empty: write a value, or leave it out"));
+            }
+            let at = at.map(|text| logs::time("--at", &text, now())).transpose()?;
+            let at = at.map(|at| at.0.to_string());
+            (volume, format!("restore?{}", query([("at", at.as_deref()), ("as", name.as_deref())])))
+        }
+        Command::Backups { key: true, .. } => {
+            let answer: Value = daemon.get("/shoal/backup-key").await?;
+            return print_line(answer["Key"].as_str().unwrap_or_default());
+        }
+        Command::Backups { volume: Some(volume), format, .. } => {
+            return backups(daemon, &volume, &format).await;
+        }
+        Command::Backups { format, .. } => {
+            return list(daemon, &format, |one| one.kept.is_none() && one.backup_age_ms.is_none())
+                .await;
+        }
+    };
+    let answer: Value = daemon.post(&format!("{ALL}/{}/{action}", escaped(&volume)), &()).await?;
+    print_line(answer["Message"].as_str().unwrap_or(&volume))
+}
+
+pub(super) async fn ls(daemon: &mut Daemon, args: &super::Ls) -> Result<(), CliError> {
+    let (mut names, mut nodes) = (Vec::new(), Vec::new());
+    for (key, value) in &args.filters.filters {
+        match key.as_str() {
+            "name" => names.push(value),
+            "node" => nodes.push(value),
+            other => return Err(unknown_filter(other, "name, node")),
+        }
+    }
+    let is_wanted = |one: &ClusterVolume| {
+        (names.is_empty() || names.iter().any(|part| one.name.contains(*part)))
+            && (nodes.is_empty() || nodes.contains(&&one.node))
+    };
+    list(daemon, &args.format, is_wanted).await
+}
+
+async fn list(
+    daemon: &mut Daemon,
+    format: &ListFormat,
+    is_wanted: impl Fn(&ClusterVolume) -> bool,
+) -> Result<(), CliError> {
+    let mut all: Vec<ClusterVolume> = daemon.get(ALL).await?;
+    all.retain(is_wanted);
+    all.sort_by(|a, b| human::natural(&a.name, &b.name).then(human::natural(&a.node, &b.node)));
+    VOLUMES.print(format, &all.iter().map(row).collect::<Vec<_>>(), &mut io::stdout().lock())
+}
+
+fn row(volume: &ClusterVolume) -> Row {
+    let none = |is_wanted| if is_wanted { "none yet" } else { "none" }.to_owned();
+    let copy = match (&volume.holder, volume.copy_age_ms) {
+        (Some(holder), Some(ms)) => format!("{holder}, {} old", age(ms)),
+        (Some(holder), None) => format!("{holder}, not confirmed"),
+        (None, _) => none(volume.copied),
+    };
+    let backup = volume.backup_age_ms.map(|ms| format!("{} ago", age(ms)));
+    let kept = volume.kept.as_ref().map(|reason| format!("kept, {reason}"));
+    row_of(json!({
+        "Name": volume.name, "Node": volume.node, "Copy": copy,
+        "Backup": backup.unwrap_or_else(|| none(volume.backup_target.is_some())),
+        "Size": volume.size_bytes.map(human::size).unwrap_or_default(),
+        "Status": kept.as_ref().unwrap_or(&volume.status),
+    }))
+}
+
+async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Result<(), CliError> {
+    let all: Vec<Value> = daemon.get(&format!("{ALL}/{}/backups", escaped(volume))).await?;
+    let row = |one: &Value| {
+        let [time, size, added] =
+            ["TimeMs", "SizeBytes", "AddedBytes"].map(|name| one[name].as_u64().unwrap_or(0));
+        row_of(json!({
+            "ID": format!("{:.8}", one["ID"].as_str().unwrap_or_default()),
+            "Time": Timestamp(time).to_string(), "Size": human::size(size), "Added": human::size(added),
+        }))
+    };
+    BACKUPS.print(format, &all.iter().map(row).collect::<Vec<_>>(), &mut io::stdout().lock())
+}
+
+/// The line of `shoal info`; `None` without volumes, and when no leader tells of them at once.
+pub(crate) async fn info_line(daemon: &mut Daemon) -> Option<String> {
+    summary(tokio::time::timeout(INFO_LIMIT, daemon.get(ALL)).await.ok()?.ok()?)
+}
+
+fn summary(mut all: Vec<ClusterVolume>) -> Option<String> {
+    let kept = all.extract_if(.., |one| one.kept.is_some()).count();
+    let ages: Vec<u64> = all.iter().filter_map(|one| one.copy_age_ms).collect();
+    let bare = all.iter().filter(|one| one.copy_age_ms.or(one.backup_age_ms).is_none());
+    let mut bare: Vec<&str> = bare.map(|one| one.name.as_str()).collect();
+    bare.sort_unstable();
+    bare.dedup();
+    let mut parts = vec![format!("Volumes: {}", all.len())];
+    parts
+        .extend(ages.iter().max().map(|ms| format!("{} copied (oldest {})", ages.len(), age(*ms))));
+    parts.extend((kept > 0).then(|| format!("{kept} more kept")));
+    if !bare.is_empty() {
+        parts.push(format!(
+            "without copy and backup: {}",
+            human::cut(&bare.join(", "), NAMES_CHARS_MAX)
+        ));
+    }
+    (all.len() + kept > 0).then(|| parts.join(", "))
+}
+
+fn age(ms: u64) -> String {
+    match ms.div_ceil(1_000) {
+        seconds @ ..120 => format!("{seconds} s"),
+        seconds @ 120..7_200 => format!("{} min", seconds / 60),
+        seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
+        seconds => format!("{} d", seconds / 86_400),
+    }
+}
+
+const ALL: &str = "/shoal/volumes";
+
+const VOLUMES: List = List {
+    table: "{{.Name}}\t{{.Node}}\t{{.Copy}}\t{{.Backup}}\t{{.Size}}\t{{.Status}}",
+    heads: &[
+        ("Name", "VOLUME"),
+        ("Node", "NODE"),
+        ("Copy", "COPY"),
+        ("Backup", "BACKUP"),
+        ("Size", "SIZE"),
+        ("Status", "STATUS"),
+    ],
+    id: "Name",
+};
+
+const BACKUPS: List = List {
+    table: "{{.ID}}\t{{.Time}}\t{{.Size}}\t{{.Added}}",
+    heads: &[("ID", "ID"), ("Time", "TIME"), ("Size", "SIZE"), ("Added", "ADDED")],
+    id: "ID",
+};
+
+/// `info` is what people ask when a cluster has no leader.
+const INFO_LIMIT: Duration = Duration::from_secs(1);
+const NAMES_CHARS_MAX: usize = 80;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_that_is_only_asked_for_protects_nothing() {
+        let named = |name: &str| ClusterVolume { name: name.into(), ..ClusterVolume::default() };
+        let all = vec![
+            ClusterVolume { holder: Some("h2".into()), copy_age_ms: Some(3_100), ..named("data") },
+            ClusterVolume { copied: true, ..named("new") },
+            ClusterVolume { backup_age_ms: Some(11_000_000), ..named("files") },
+            ClusterVolume { kept: Some("was replaced".into()), ..named("data.kept-1") },
+        ];
+        assert_eq!(row(&all[0])["Copy"], "h2, 4 s old");
+        assert_eq!(row(&all[1])["Copy"], "none yet");
+        assert_eq!(row(&all[2])["Backup"], "3 h ago");
+        let line = "Volumes: 3, 1 copied (oldest 4 s), 1 more kept, without copy and backup: new";
+        assert_eq!(summary(all).unwrap(), line);
+        assert_eq!(summary(Vec::new()), None);
+    }
+}

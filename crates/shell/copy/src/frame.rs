@@ -1,0 +1,136 @@
+//! Frames between the home of a volume and its holder, and in the holder's journal.
+//!
+//! Owns: their bytes: a length of four bytes, little-endian, and protobuf.
+//! Does not know: their order. Invariant: tags are only added, since nodes upgrade one by one.
+
+use std::collections::BTreeMap;
+use std::io::{self, Read, Write};
+
+use prost::Message;
+
+use crate::{Tree, bad};
+
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum Frame {
+    /// Begins a stream of rounds.
+    #[prost(message, tag = "1")]
+    Rounds(Head),
+    /// Begins a stream on which each byte is a question, and its echo the holder's word.
+    #[prost(message, tag = "2")]
+    Questions(Head),
+    /// The holder has the round that the head names, or the one after it.
+    #[prost(bool, tag = "3")]
+    Welcome(bool),
+    /// Asks for the hashes of all that the holder has, with this seed.
+    #[prost(fixed64, tag = "4")]
+    Seed(u64),
+    #[prost(message, tag = "5")]
+    Hashes(Hashes),
+    #[prost(message, tag = "6")]
+    Data(Data),
+    /// Ends the data of a round.
+    #[prost(message, tag = "7")]
+    End(State),
+    /// Makes the round count; milliseconds since its moment.
+    #[prost(uint64, tag = "8")]
+    Commit(u64),
+    /// The holder's answer to `Seed`, `End` and `Commit`.
+    #[prost(message, tag = "9")]
+    Done(()),
+}
+
+/// Names a volume, and a round of it.
+#[derive(Clone, PartialEq, Message)]
+pub struct Head {
+    #[prost(string, tag = "1")]
+    pub id: String,
+    #[prost(string, tag = "2")]
+    pub name: String,
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    /// Tells a volume from one that was made in its place.
+    #[prost(uint64, tag = "4")]
+    pub created_at_ms: u64,
+    #[prost(btree_map = "string, string", tag = "5")]
+    pub labels: BTreeMap<String, String>,
+    /// Of the sender's hashes: it names a series of rounds.
+    #[prost(fixed64, tag = "6")]
+    pub seed: u64,
+    /// From one; zero before the first.
+    #[prost(uint64, tag = "7")]
+    pub round: u64,
+    /// The round's moment by the sender's clock, in milliseconds since 1970.
+    #[prost(uint64, tag = "8")]
+    pub moment_ms: u64,
+}
+
+/// A copy but for the contents of its files.
+#[derive(Clone, PartialEq, Message)]
+pub struct State {
+    #[prost(message, required, tag = "1")]
+    pub head: Head,
+    #[prost(message, required, tag = "2")]
+    pub tree: Tree,
+}
+
+/// The next blocks of an object.
+#[derive(Clone, PartialEq, Message)]
+pub struct Hashes {
+    #[prost(uint64, tag = "1")]
+    pub object: u64,
+    #[prost(fixed64, repeated, tag = "2")]
+    pub hashes: Vec<u64>,
+}
+
+/// Bytes of an object, or a number of zeros.
+#[derive(Clone, PartialEq, Message)]
+pub struct Data {
+    #[prost(uint64, tag = "1")]
+    pub object: u64,
+    #[prost(uint64, tag = "2")]
+    pub offset: u64,
+    #[prost(bytes = "vec", tag = "3")]
+    pub bytes: Vec<u8>,
+    #[prost(uint32, tag = "4")]
+    pub zeros: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Envelope {
+    #[prost(oneof = "Frame", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    frame: Option<Frame>,
+}
+
+impl Frame {
+    pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        let length = self.encoded_len();
+        if length > FRAME_BYTES_MAX {
+            let problem = format!("its names and attributes take over {FRAME_BYTES_MAX} bytes");
+            return Err(io::Error::new(io::ErrorKind::Unsupported, problem));
+        }
+        let mut bytes = Vec::with_capacity(4 + length);
+        bytes.extend((length as u32).to_le_bytes());
+        self.encode(&mut bytes);
+        out.write_all(&bytes)
+    }
+
+    pub fn read(from: &mut dyn Read) -> io::Result<Self> {
+        let mut length = [0; 4];
+        from.read_exact(&mut length)?;
+        let length = u32::from_le_bytes(length) as usize;
+        if length > FRAME_BYTES_MAX {
+            return Err(bad(format!("a frame of {length} bytes")));
+        }
+        let mut bytes = vec![0; length];
+        from.read_exact(&mut bytes)?;
+        Self::parse(&bytes)
+    }
+
+    /// Reads a frame without its length.
+    pub fn parse(bytes: &[u8]) -> io::Result<Self> {
+        Envelope::decode(bytes)?.frame.ok_or_else(|| bad("a frame of a later release"))
+    }
+}
+
+/// The tree of the largest folder.
+const FRAME_BYTES_MAX: usize = 256 * 1024 * 1024;

@@ -1,0 +1,235 @@
+//! Generated changes and faults: a copy is always the folder of its last committed round.
+
+use std::fs::{self, File};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::frame::{Frame, Head};
+use super::*;
+
+/// Writers that tell their ranges, if they have a list for them.
+struct Told(Option<BTreeMap<u64, Vec<Range<u64>>>>);
+
+impl Writers for Told {
+    fn freeze(&mut self) -> io::Result<Changes> {
+        let ranges = self.0.as_mut().map(std::mem::take);
+        Ok(Changes { is_tracked: ranges.is_some(), ranges, ..Changes::default() })
+    }
+
+    fn proceed(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn thaw(&mut self) -> bool {
+        true
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fault {
+    None,
+    HomeRestarts,
+    HolderDiesBeforeCommit,
+    HolderDiesAfterCommit,
+    HolderDiesWhileApplying,
+}
+
+struct Pair {
+    dir: tempfile::TempDir,
+    home: PathBuf,
+    sender: Sender,
+    writers: Told,
+}
+
+impl Pair {
+    fn new(is_tracked: bool) -> Self {
+        // In memory where that is possible: a round syncs ten times.
+        let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+        let home = dir.path().join("home");
+        fs::create_dir_all(home.join("dir")).unwrap();
+        let writers = Told(is_tracked.then(BTreeMap::new));
+        Self { dir, sender: Sender::new(home.clone()), home, writers }
+    }
+
+    fn change(&mut self, (kind, name, at, length): (u8, usize, u64, u64)) -> io::Result<()> {
+        let path = |n: usize| self.home.join(["a", "b", "dir/c", "dir/d"][n % 4]);
+        let (path, other) = (path(name), path(at as usize));
+        let file = || File::options().write(true).create(true).truncate(false).open(&path);
+        let written = match kind {
+            0..=3 => {
+                file()?.write_all_at(&vec![kind; length as usize], at).map(|()| at..at + length)
+            }
+            4 => file()?.set_len(at).map(|()| 0..u64::MAX),
+            5 => return fs::rename(path, other),
+            6 => return fs::hard_link(path, other),
+            7 => return fs::remove_file(path),
+            8 => return symlink("no/where", path),
+            9 => return xattr::set(path, "user.note", &at.to_le_bytes()),
+            _ => return fs::set_permissions(path, PermissionsExt::from_mode(at as u32 | 0o600)),
+        };
+        if let Some(all) = &mut self.writers.0 {
+            all.entry(path.metadata()?.ino()).or_default().push(written?);
+        }
+        Ok(())
+    }
+
+    fn round(&mut self, fault: Fault) -> io::Result<Round> {
+        if fault == Fault::HomeRestarts {
+            self.sender = Sender::new(self.home.clone());
+        }
+        let ((mut ours, mut theirs), dir) = (UnixStream::pair()?, self.dir.path().join("copy"));
+        let holder = std::thread::spawn(move || {
+            let Frame::Rounds(head) = Frame::read(&mut theirs)? else { panic!("no greeting") };
+            let mut copy = Replica::open(&dir, &head)?;
+            welcome(&mut theirs, &mut copy, &head)?;
+            receive_round(&mut theirs, &mut copy, |copy, _, _| {
+                match fault {
+                    Fault::None | Fault::HomeRestarts => return copy.commit(),
+                    Fault::HolderDiesBeforeCommit => {}
+                    Fault::HolderDiesAfterCommit => copy.commit()?,
+                    Fault::HolderDiesWhileApplying => {
+                        copy.commit()?;
+                        let paths = ["state", "committed", "journal"].map(|name| dir.join(name));
+                        let before = paths.map(|path| (fs::read(&path).unwrap(), path));
+                        copy.apply()?;
+                        before.iter().try_for_each(|(bytes, path)| fs::write(path, bytes))?;
+                    }
+                }
+                Err(bad("killed"))
+            })
+        });
+        self.sender.greet(&mut ours, Head::default())?;
+        let round = self.sender.round(&mut ours, &mut self.writers);
+        drop(ours);
+        holder.join().unwrap().and(round)
+    }
+
+    fn opened(&self) -> Vec<String> {
+        let [copy, twin, folder] =
+            ["copy", "twin", "folder"].map(|name| self.dir.path().join(name));
+        let copied = std::process::Command::new("cp").arg("-r").args([&copy, &twin]).status();
+        assert!(copied.unwrap().success());
+        Replica::open(&twin, &Head::default()).unwrap().build(&folder).unwrap();
+        fs::remove_dir_all(twin).unwrap();
+        described(&folder)
+    }
+}
+
+fn described(path: &Path) -> Vec<String> {
+    let facts = path.symlink_metadata().unwrap();
+    let content = fs::read(path).map(|bytes| twox_hash::XxHash3_64::oneshot(&bytes)).ok();
+    let extra = (fs::read_link(path).ok(), xattr::get(path, "user.note").ok());
+    let links = facts.is_file().then_some(facts.nlink());
+    let mut lines = vec![format!("{:?}", (facts.mode(), facts.modified(), links, content, extra))];
+    for one in fs::read_dir(path).into_iter().flatten().flatten() {
+        lines.extend(
+            described(&one.path()).iter().map(|line| format!("{:?}/{line}", one.file_name())),
+        );
+    }
+    lines.sort();
+    lines
+}
+
+fn rounds() -> impl Strategy<Value = Vec<(Vec<(u8, usize, u64, u64)>, Fault)>> {
+    let size = || prop_oneof![0..50_000u64, (0..5u64).prop_map(|blocks| blocks * BLOCK_BYTES)];
+    let faults = prop::sample::select(vec![
+        Fault::None,
+        Fault::HomeRestarts,
+        Fault::HolderDiesBeforeCommit,
+        Fault::HolderDiesAfterCommit,
+        Fault::HolderDiesWhileApplying,
+    ]);
+    let changes = prop::collection::vec((0..11u8, 0..4usize, size(), size()), 0..8);
+    prop::collection::vec((changes, faults), 1..12)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+
+    #[test]
+    fn a_copy_is_its_last_committed_round(rounds in rounds(), is_tracked: bool) {
+        let (mut pair, mut expected) = (Pair::new(is_tracked), None);
+        for (at, (changes, fault)) in rounds.into_iter().enumerate() {
+            // Some are impossible, such as the removal of what is not there.
+            changes.into_iter().for_each(|change| drop(pair.change(change)));
+            if is_tracked && at == 1 {
+                let_files_age();
+            }
+            let is_confirmed = matches!(fault, Fault::None | Fault::HomeRestarts);
+            prop_assert_eq!(pair.round(fault).is_ok(), is_confirmed);
+            if fault != Fault::HolderDiesBeforeCommit {
+                expected = Some(described(&pair.home));
+            }
+            if let Some(expected) = &expected {
+                prop_assert_eq!(&pair.opened(), expected);
+            }
+        }
+    }
+}
+
+/// Files of the last ticks of the kernel's clock are read as a whole.
+fn let_files_age() {
+    std::thread::sleep(std::time::Duration::from_millis(25));
+}
+
+#[test]
+fn only_changed_blocks_travel_also_after_a_rename_and_a_restart() {
+    let mut pair = Pair::new(true);
+    pair.change((1, 0, 0, 9 * PIECE_BYTES)).unwrap();
+    assert_eq!(pair.round(Fault::None).unwrap().bytes, 9 * PIECE_BYTES);
+    for (fault, name) in [(Fault::None, 0), (Fault::HomeRestarts, 1)] {
+        pair.change((2 + name as u8, name, PIECE_BYTES - 1, 2)).unwrap();
+        pair.change((5, name, name as u64 + 1, 0)).unwrap();
+        assert_eq!(pair.round(fault).unwrap().bytes, 2 * BLOCK_BYTES);
+    }
+    assert_eq!(pair.opened(), described(&pair.home));
+}
+
+#[test]
+fn a_write_that_nobody_told_of_is_found() {
+    let deceived = || {
+        let mut pair = Pair::new(true);
+        pair.change((1, 0, 0, 50_000)).unwrap();
+        let_files_age();
+        pair.round(Fault::None).unwrap();
+        pair.change((2, 0, 40_000, 1)).unwrap();
+        pair.writers.freeze().unwrap();
+        pair.change((2, 0, 0, 1)).unwrap();
+        pair.round(Fault::None).unwrap();
+        pair
+    };
+    assert!(!deceived().sender.has_sent_all(&|| Ok(())).unwrap());
+    let mut pair = deceived();
+    pair.sender.scanner.check_some().unwrap();
+    pair.round(Fault::None).unwrap();
+    assert_eq!(pair.sender.scanner.missed(), Some(&"a".into()));
+    assert_eq!(pair.opened(), described(&pair.home));
+    assert!(pair.sender.has_sent_all(&|| Ok(())).unwrap());
+}
+
+#[test]
+fn a_tree_makes_nothing_outside_its_folder() {
+    let entry = |parent, name: &str, mode| Entry {
+        parent,
+        name: name.into(),
+        mode,
+        target: "..".into(),
+        ..Entry::default()
+    };
+    let (dir, link) = (0o40_755, 0o120_777);
+    for rest in [
+        vec![entry(0, "../out", dir)],
+        vec![entry(1, "own parent", dir)],
+        vec![entry(0, "link", link), entry(1, "out", dir)],
+        vec![entry(0, "twice", link), entry(0, "twice", dir), entry(2, "out", dir)],
+    ] {
+        let place = tempfile::tempdir().unwrap();
+        let tree = Tree { entries: [vec![entry(0, "", dir)], rest].concat() };
+        assert!(tree.build(place.path(), &place.path().join("folder")).is_err());
+        assert!(!place.path().join("out").exists());
+    }
+}

@@ -1,0 +1,176 @@
+//! Everything of a folder but the contents of its files.
+//!
+//! Owns: its form, and making a folder of it. Does not know: where it comes from.
+//! Invariant: nothing is made outside the new folder: each entry is a new name in a directory that
+//! an earlier entry has made.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{PermissionsExt, lchown, symlink};
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::AT_FDCWD;
+use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat};
+use nix::sys::time::TimeSpec;
+
+use crate::bad;
+
+/// The root first, each directory before its entries, and those in the order of their names.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Tree {
+    #[prost(message, repeated, tag = "1")]
+    pub entries: Vec<Entry>,
+}
+
+/// One name.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Entry {
+    /// Index of its directory.
+    #[prost(uint32, tag = "1")]
+    pub parent: u32,
+    #[prost(bytes = "vec", tag = "2")]
+    pub name: Vec<u8>,
+    /// The inode at the source; hard links have the same.
+    #[prost(uint64, tag = "3")]
+    pub object: u64,
+    /// With the type, as of stat(2).
+    #[prost(uint32, tag = "4")]
+    pub mode: u32,
+    #[prost(uint32, tag = "5")]
+    pub uid: u32,
+    #[prost(uint32, tag = "6")]
+    pub gid: u32,
+    #[prost(int64, tag = "7")]
+    pub modified_s: i64,
+    #[prost(int64, tag = "8")]
+    pub modified_ns: i64,
+    /// Of a regular file.
+    #[prost(uint64, tag = "9")]
+    pub size: u64,
+    /// Of a symbolic link.
+    #[prost(bytes = "vec", tag = "10")]
+    pub target: Vec<u8>,
+    #[prost(uint64, tag = "11")]
+    pub device: u64,
+    #[prost(message, repeated, tag = "12")]
+    pub attributes: Vec<Attribute>,
+}
+
+/// An extended attribute.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Attribute {
+    #[prost(bytes = "vec", tag = "1")]
+    pub name: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub value: Vec<u8>,
+}
+
+impl Entry {
+    #[must_use]
+    pub fn kind(&self) -> SFlag {
+        SFlag::from_bits_truncate(self.mode) & SFlag::S_IFMT
+    }
+
+    #[must_use]
+    pub fn is_file(&self) -> bool {
+        self.kind() == SFlag::S_IFREG
+    }
+
+    #[must_use]
+    pub fn is_dir(&self) -> bool {
+        self.kind() == SFlag::S_IFDIR
+    }
+
+    fn make(&self, path: &Path, objects: &Path) -> io::Result<()> {
+        match self.kind() {
+            SFlag::S_IFDIR => fs::create_dir(path),
+            SFlag::S_IFLNK => symlink(OsStr::from_bytes(&self.target), path),
+            SFlag::S_IFREG => {
+                fs::hard_link(objects.join(self.object.to_string()), path)?;
+                let size = path.metadata()?.len();
+                let wrong = || bad(format!("it has {size} bytes instead of {}", self.size));
+                (size == self.size).then_some(()).ok_or_else(wrong)
+            }
+            kind => Ok(mknod(path, kind, Mode::empty(), self.device)?),
+        }
+    }
+
+    /// The owner first: its change takes away setuid and capabilities.
+    fn dress(&self, path: &Path) -> io::Result<()> {
+        lchown(path, Some(self.uid), Some(self.gid))?;
+        for Attribute { name, value } in &self.attributes {
+            xattr::set(path, OsStr::from_bytes(name), value)?;
+        }
+        if self.kind() != SFlag::S_IFLNK {
+            fs::set_permissions(path, Permissions::from_mode(self.mode & 0o7777))?;
+        }
+        let time = TimeSpec::new(self.modified_s, self.modified_ns);
+        Ok(utimensat(AT_FDCWD, path, &time, &time, UtimensatFlags::NoFollowSymlink)?)
+    }
+}
+
+impl Tree {
+    /// Refuses a tree that no folder can have.
+    pub fn check(&self) -> io::Result<()> {
+        if !self.entries.first().is_some_and(Entry::is_dir) {
+            return Err(bad("a tree without a root"));
+        }
+        for (at, Entry { parent, name, .. }) in self.entries.iter().enumerate().skip(1) {
+            let is_plain = !matches!(&name[..], b"" | b"." | b"..")
+                && !name.iter().any(|byte| matches!(byte, b'/' | 0));
+            if !is_plain || !self.entries[..at].get(*parent as usize).is_some_and(Entry::is_dir) {
+                return Err(bad(format!("`{}` is no name in a directory", name.escape_ascii())));
+            }
+        }
+        Ok(())
+    }
+
+    /// The path of an entry of a checked tree, below the root.
+    #[must_use]
+    pub fn path(&self, mut at: usize) -> PathBuf {
+        let mut names = Vec::new();
+        while at > 0 {
+            names.push(OsStr::from_bytes(&self.entries[at].name));
+            at = self.entries[at].parent as usize;
+        }
+        names.into_iter().rev().collect()
+    }
+
+    /// Lengths of the regular files, by object.
+    #[must_use]
+    pub fn sizes(&self) -> BTreeMap<u64, u64> {
+        let files = self.entries.iter().filter(|entry| entry.is_file());
+        files.map(|entry| (entry.object, entry.size)).collect()
+    }
+
+    /// Makes the folder `dest` of hard links to the files in `objects`, which are synced already.
+    pub fn build(&self, objects: &Path, dest: &Path) -> io::Result<()> {
+        self.check()?;
+        let paths: Vec<PathBuf> =
+            (0..self.entries.len()).map(|at| dest.join(self.path(at))).collect();
+        let all = || self.entries.iter().zip(&paths);
+        all().try_for_each(|(entry, path)| entry.make(path, objects).map_err(about(path)))?;
+        // Only now: new entries change a directory's time, and inherit its access list.
+        all().try_for_each(|(entry, path)| entry.dress(path).map_err(about(path)))?;
+        let dirs = all().filter(|(entry, _)| entry.is_dir()).map(|(_, path)| path.clone());
+        sync(&dirs.collect::<Vec<_>>())
+    }
+}
+
+pub(crate) fn about(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}
+
+/// Syncs files of one file system.
+pub(crate) fn sync(paths: &[PathBuf]) -> io::Result<()> {
+    if paths.len() > SINGLE_SYNCS_MAX {
+        return Ok(nix::unistd::syncfs(File::open(&paths[0])?)?);
+    }
+    paths.iter().try_for_each(|path| File::open(path)?.sync_all())
+}
+
+/// Beyond it one sync of the file system is faster, though that waits for others' writes too.
+const SINGLE_SYNCS_MAX: usize = 128;

@@ -1,0 +1,235 @@
+//! The loop of one volume.
+//!
+//! Owns: which duty follows from the order and the disk, and when it is over.
+//! Does not know: how a duty is done.
+//! Invariant: one duty at a time: the next begins when the last has let go of the disk. Data without
+//! an order, or of a later generation than the order's, is left alone.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ports::volumes::VolumeOrder;
+use tokio::sync::mpsc;
+use types::{NodeId, ReplicaState, Volume, VolumeId, VolumePhase};
+
+use crate::holder::Arrived;
+use crate::home::Source;
+use crate::link::ended;
+use crate::slot::{Found, Slot};
+use crate::{Node, TICK, blocking, jobs};
+
+/// Work that an order asks for.
+#[derive(Clone)]
+pub(crate) struct Duty {
+    pub(crate) node: Arc<Node>,
+    pub(crate) slot: Arc<Slot>,
+    /// The record at its beginning.
+    pub(crate) volume: Arc<Volume>,
+    /// Tells of that record and a later one whether the work goes on.
+    pub(crate) lasts: fn(&Volume, &Volume) -> bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Wait,
+    Open,
+    Home,
+    Retire,
+    Holder,
+    DropCopy,
+}
+
+/// Ends when there is neither an order nor data.
+pub(crate) async fn run(
+    node: Arc<Node>,
+    slot: Arc<Slot>,
+    streams: mpsc::Receiver<Arrived>,
+) -> VolumeId {
+    tokio::select! {
+        biased;
+        () = follow(&node, &slot, streams) => {}
+        () = jobs::run(&node, &slot) => {}
+    }
+    slot.id
+}
+
+async fn follow(node: &Arc<Node>, slot: &Arc<Slot>, mut streams: mpsc::Receiver<Arrived>) {
+    let (mut orders, source) = (slot.orders.clone(), Source::default());
+    while orders.has_changed().is_ok() {
+        let order = orders.borrow_and_update().clone();
+        let Some(VolumeOrder { volume, .. }) = order else {
+            source.release().await;
+            if observe(node, slot).await.is_ok_and(|found| found.is_none()) {
+                return;
+            }
+            let _ = tokio::time::timeout(2 * TICK, orders.changed()).await;
+            continue;
+        };
+        let (node, slot) = (Arc::clone(node), Arc::clone(slot));
+        let duty = Duty { node, slot, volume: Arc::new(volume), lasts: has_same_roles };
+        if let Err(error) = duty.perform(&source, &mut streams).await {
+            duty.complain(&error).await;
+        }
+        if duty.check().is_err() {
+            let mut status = duty.slot.status();
+            (status.problem, status.remark, status.step) = (None, None, None);
+        }
+    }
+}
+
+async fn observe(node: &Arc<Node>, slot: &Arc<Slot>) -> io::Result<Option<Found>> {
+    let (node, own) = (Arc::clone(node), Arc::clone(slot));
+    let found = blocking(move || node.find(own.id, &own.name)).await?;
+    slot.status().found.clone_from(&found);
+    Ok(found)
+}
+
+fn has_same_roles(a: &Volume, b: &Volume) -> bool {
+    let roles = |volume: &Volume| {
+        let phases = [VolumePhase::Opening, VolumePhase::Replacing].map(|one| one == volume.phase);
+        (volume.generation, volume.home, volume.holder, phases)
+    };
+    roles(a) == roles(b)
+}
+
+fn decide_role(me: NodeId, volume: &Volume, found: Option<&Found>) -> Role {
+    let folder = found.filter(|one| one.state == ReplicaState::Open).map(|one| one.generation);
+    let (is_opening, is_current) =
+        (volume.phase == VolumePhase::Opening, folder == Some(volume.generation));
+    match volume.home {
+        _ if found.is_some_and(|one| one.generation > volume.generation) => Role::Wait,
+        None => Role::Wait,
+        Some(home) if home == me && is_opening && !is_current => Role::Open,
+        Some(home) if home == me => Role::Home,
+        // Until the new home has opened, the data here may be the last.
+        _ if is_opening || is_current => Role::Wait,
+        _ if folder.is_some() => Role::Retire,
+        _ if volume.holder == Some(me) => Role::Holder,
+        _ if found.is_some() => Role::DropCopy,
+        _ => Role::Wait,
+    }
+}
+
+impl Duty {
+    async fn perform(
+        &self,
+        source: &Source,
+        streams: &mut mpsc::Receiver<Arrived>,
+    ) -> io::Result<()> {
+        let found = observe(&self.node, &self.slot).await?;
+        self.node.publish();
+        match decide_role(self.node.id, &self.volume, found.as_ref()) {
+            Role::Wait => self.pause(2 * TICK).await,
+            Role::Open => self.open().await?,
+            Role::Home => self.be_home(source).await?,
+            Role::Retire => {
+                let source = source.clone();
+                self.blocking(move |duty| duty.retire(&source)).await?;
+            }
+            Role::Holder => self.be_holder(streams).await,
+            Role::DropCopy => self.blocking(Self::drop_copy).await?,
+        }
+        let mut status = self.slot.status();
+        (status.problem, status.remark) = (None, None);
+        Ok(())
+    }
+
+    /// Fails once the duty is over.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        let orders = &self.slot.orders;
+        let goes_on = orders.has_changed().is_ok() && self.goes_on(orders.borrow().as_ref());
+        if goes_on { Ok(()) } else { Err(ended("the volume's order has changed")) }
+    }
+
+    pub(crate) async fn over(&self) {
+        let _ = self.slot.orders.clone().wait_for(|order| !self.goes_on(order.as_ref())).await;
+    }
+
+    fn goes_on(&self, order: Option<&VolumeOrder>) -> bool {
+        order.is_some_and(|order| (self.lasts)(&self.volume, &order.volume))
+    }
+
+    /// Ends early with the duty.
+    pub(crate) async fn pause(&self, time: Duration) {
+        let _ = tokio::time::timeout(time, self.over()).await;
+    }
+
+    /// Gives up work that touches no disk when the duty is over.
+    pub(crate) async fn during<T>(&self, work: impl Future<Output = T>) -> io::Result<T> {
+        tokio::select! {
+            biased;
+            () = self.over() => Err(ended("the volume's order has changed")),
+            done = work => Ok(done),
+        }
+    }
+
+    pub(crate) async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let duty = self.clone();
+        blocking(move || work(&duty)).await
+    }
+
+    /// Reports an error by how long it will last, and waits for the next try.
+    pub(crate) async fn complain(&self, error: &io::Error) {
+        let (words, volume) = (Some(error.to_string()), &self.slot.name);
+        let (before, ticks) = match error.kind() {
+            io::ErrorKind::ConnectionAborted => (words.clone(), 1),
+            io::ErrorKind::ResourceBusy | io::ErrorKind::WouldBlock => {
+                (self.slot.status().remark.replace(error.to_string()), 1)
+            }
+            // A try has the containers stand still for seconds.
+            io::ErrorKind::Unsupported => {
+                (self.slot.status().problem.replace(error.to_string()), 1_000)
+            }
+            _ => (self.slot.status().problem.replace(error.to_string()), 5),
+        };
+        if before == words {
+            tracing::debug!(volume, %error, "work on a volume is tried again");
+        } else {
+            tracing::warn!(volume, %error, "work on a volume is held up");
+        }
+        self.node.publish();
+        // The next step of a move does not wait.
+        let mut orders = self.slot.orders.clone();
+        let phase = |order: &Option<VolumeOrder>| order.as_ref().map(|order| order.volume.phase);
+        let known = phase(&orders.borrow());
+        if known == Some(VolumePhase::Sealing) && ticks == 1 {
+            return self.pause(TICK / 10).await;
+        }
+        let changed = async { orders.wait_for(|order| phase(order) != known).await.is_ok() };
+        let _ = self.during(tokio::time::timeout(ticks * TICK, changed)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ReplicaState::{Open as Folder, Whole};
+    use VolumePhase::{Open, Opening};
+
+    use super::*;
+
+    #[test]
+    fn data_is_touched_only_for_an_order_that_knows_of_it() {
+        let [me, other] = [1, 2].map(|number| NodeId(base::Id::from_u128(number)));
+        let new = Volume::new(VolumeId(me.0), "data".into(), base::Timestamp(0));
+        for (home, holder, phase, found, role) in [
+            (Some(me), None, Opening, Some((1, Whole)), Role::Open),
+            (Some(me), None, Opening, Some((2, Folder)), Role::Home),
+            (Some(me), None, Open, Some((3, Folder)), Role::Wait),
+            (Some(other), Some(me), Opening, Some((1, Folder)), Role::Wait),
+            (Some(other), Some(me), Open, Some((1, Folder)), Role::Retire),
+            (Some(other), Some(me), Open, Some((2, Folder)), Role::Wait),
+            (Some(other), Some(me), Open, Some((3, Whole)), Role::Wait),
+            (Some(other), Some(me), Open, None, Role::Holder),
+            (Some(other), None, Open, Some((2, Whole)), Role::DropCopy),
+            (None, None, Open, Some((1, Whole)), Role::Wait),
+        ] {
+            let volume = Volume { generation: 2, home, holder, phase, ..new.clone() };
+            let found = found.map(|(generation, state)| Found::new("data", generation, state));
+            assert_eq!(decide_role(me, &volume, found.as_ref()), role, "{volume:?} {found:?}");
+        }
+    }
+}

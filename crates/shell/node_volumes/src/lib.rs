@@ -1,0 +1,142 @@
+//! One node's part of the cluster's volumes: rounds, copies, moves, kept folders and backups.
+//!
+//! Owns: a loop for each volume, which brings the disk to what the volume's record says.
+//! Does not know: managers, or how streams reach other nodes.
+//! Invariant: a volume's folder is deleted only after a move, when every byte of it has been compared
+//! with what the new home confirmed. In all other cases it is renamed and kept.
+
+mod duty;
+mod handover;
+mod holder;
+mod home;
+mod jobs;
+mod link;
+mod report;
+mod slot;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use base::Millis;
+use ports::Clock;
+use ports::volumes::{HolderAnswer, OpenPeer, VolumeLinks, VolumeOrder};
+use runtime::ContainerRuntime;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use types::{NodeId, NodeVolumes, VolumeId};
+
+pub use crate::jobs::{list_backups, open_target};
+use crate::slot::{Found, Slot};
+
+/// Shared by the loops of all volumes.
+struct Node {
+    id: NodeId,
+    runtime: ContainerRuntime,
+    open: OpenPeer,
+    report: watch::Sender<Option<NodeVolumes>>,
+    answers: watch::Sender<BTreeMap<VolumeId, HolderAnswer>>,
+    slots: Mutex<BTreeMap<VolumeId, Arc<Slot>>>,
+    /// Of local volumes, as last measured.
+    sizes: Mutex<BTreeMap<String, u64>>,
+}
+
+/// The loops, which end with this. Their blocking work ends when its orders close.
+struct Loops {
+    node: Arc<Node>,
+    orders: BTreeMap<VolumeId, watch::Sender<Option<VolumeOrder>>>,
+    running: JoinSet<VolumeId>,
+}
+
+/// Follows the orders until they close.
+pub async fn keep(runtime: ContainerRuntime, links: VolumeLinks) {
+    let VolumeLinks { node: id, mut orders, report, answers, open, mut incoming } = links;
+    let (slots, sizes) = Default::default();
+    let node = Arc::new(Node { id, runtime, open, report, answers, slots, sizes });
+    let mut loops =
+        Loops { node: Arc::clone(&node), orders: BTreeMap::new(), running: JoinSet::new() };
+    let own = Arc::clone(&node);
+    for (id, found) in blocking(move || Ok(own.survey())).await.unwrap_or_default() {
+        loops.add(id, found.name.clone(), Some(found), None);
+    }
+    let mut helpers = JoinSet::new();
+    helpers.spawn(report::renew(Arc::clone(&node)));
+    helpers.spawn(report::measure(Arc::clone(&node)));
+    loop {
+        let all = orders.borrow_and_update().clone();
+        loops.hand_out(all);
+        tokio::select! {
+            biased;
+            changed = orders.changed() => if changed.is_err() { return },
+            Some(ended) = loops.running.join_next() => match ended {
+                Ok(id) => drop((loops.orders.remove(&id), lock(&node.slots).remove(&id))),
+                Err(error) => tracing::error!(%error, "a volume is no longer looked after"),
+            },
+            Some(_) = helpers.join_next() => {}
+            Some((peer, stream)) = incoming.recv(), if helpers.len() < STREAMS_MAX => {
+                helpers.spawn(holder::accept(Arc::clone(&node), peer, stream));
+            }
+        }
+    }
+}
+
+impl Loops {
+    fn add(
+        &mut self,
+        id: VolumeId,
+        name: String,
+        found: Option<Found>,
+        order: Option<VolumeOrder>,
+    ) {
+        let (sender, orders) = watch::channel(order);
+        let (slot, streams) = Slot::new(id, name, found, orders);
+        lock(&self.node.slots).insert(id, Arc::clone(&slot));
+        self.orders.insert(id, sender);
+        self.running.spawn(duty::run(Arc::clone(&self.node), slot, streams));
+    }
+
+    fn hand_out(&mut self, all: Vec<VolumeOrder>) {
+        let mut all: BTreeMap<_, _> = all.into_iter().map(|one| (one.volume.id, one)).collect();
+        for (id, sender) in &self.orders {
+            sender.send_if_modified(|known| std::mem::replace(known, all.remove(id)) != *known);
+        }
+        for (id, order) in all {
+            self.add(id, order.volume.name.clone(), None, Some(order));
+        }
+        self.node.publish();
+    }
+}
+
+impl Node {
+    /// Has a folder for each copy, which becomes the volume's by one rename.
+    fn copies_dir(&self) -> PathBuf {
+        self.runtime.volumes_dir().join(".copies")
+    }
+
+    /// Holds nothing that has to outlive the daemon.
+    fn scratch_dir(&self) -> PathBuf {
+        self.runtime.volumes_dir().join(".scratch")
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn now() -> Millis {
+    clock::SystemClock.monotonic()
+}
+
+/// Between two reports, two questions to a holder, and two tries.
+const TICK: Duration = Duration::from_secs(1);
+
+/// From other nodes; each copy has one that lasts.
+const STREAMS_MAX: usize = 4_096;

@@ -1,0 +1,108 @@
+//! The node's report of its volumes.
+//!
+//! Owns: its content, and how often the disk is read for it. Does not know: who reads it.
+//! Invariant: a step of a move is reported only while the order asks for it.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use base::Millis;
+use types::{LocalVolume, NodeVolumes, ReplicaReport, ReplicaState, VolumePhase};
+
+use crate::home::is_catching_up;
+use crate::slot::Slot;
+use crate::{Node, TICK, blocking, lock, now};
+
+pub(crate) async fn renew(node: Arc<Node>) {
+    let mut volumes = node.runtime.watch_volumes();
+    loop {
+        let own = Arc::clone(&node);
+        if let Err(error) = blocking(move || own.publish_all()).await {
+            tracing::debug!(%error, "volumes cannot be listed");
+            node.publish();
+        }
+        let _ = tokio::time::timeout(TICK, volumes.changed()).await;
+    }
+}
+
+/// Measures the named volumes again and again, in a five-hundredth of the time.
+pub(crate) async fn measure(node: Arc<Node>) {
+    loop {
+        let all = node.report.borrow().as_ref().map(|all| all.local.clone()).unwrap_or_default();
+        let began = Instant::now();
+        lock(&node.sizes).retain(|name, _| all.iter().any(|one| one.name == *name));
+        for LocalVolume { name, .. } in all.into_iter().filter(|one| !one.is_external) {
+            let size = node.runtime.volume_size(&name).await;
+            lock(&node.sizes).insert(name, size);
+        }
+        tokio::time::sleep((500 * began.elapsed()).clamp(2 * TICK, 3_600 * TICK)).await;
+    }
+}
+
+impl Node {
+    /// Renews the part on replicas, once there is a report.
+    pub(crate) fn publish(&self) {
+        self.report.send_if_modified(|report| {
+            report.as_mut().map(|report| report.replicas = self.replicas()).is_some()
+        });
+    }
+
+    /// Reads the disk.
+    pub(crate) fn publish_all(&self) -> std::io::Result<()> {
+        // Held to the end, so that no earlier list follows a later one.
+        let sizes = lock(&self.sizes);
+        let all = self.runtime.volumes().map_err(std::io::Error::other)?;
+        let shown = |volume: runtime::Volume| LocalVolume {
+            size_bytes: sizes.get(&volume.name).copied(),
+            is_external: !volume.options.is_empty(),
+            name: volume.name,
+            labels: volume.labels,
+            kept: volume.kept,
+        };
+        let local = all.into_iter().filter(|volume| !volume.anonymous).map(shown).collect();
+        let free_bytes = copy::free_bytes(self.runtime.volumes_dir())?;
+        self.report.send_modify(|report| {
+            *report = Some(NodeVolumes { free_bytes, local, replicas: self.replicas() });
+        });
+        Ok(())
+    }
+
+    fn replicas(&self) -> Vec<ReplicaReport> {
+        lock(&self.slots).values().filter_map(|slot| self.replica(slot)).collect()
+    }
+
+    fn replica(&self, slot: &Slot) -> Option<ReplicaReport> {
+        let mut status = slot.status();
+        let order = slot.orders.borrow();
+        let volume = order.as_ref().map(|order| &order.volume);
+        let is_asked_for = |step: &ReplicaState| match (*step, volume) {
+            (ReplicaState::CaughtUp { holder }, Some(volume)) => {
+                is_catching_up(volume) && volume.holder == Some(holder)
+            }
+            (_, volume) => volume.is_some_and(|volume| volume.phase == VolumePhase::Sealing),
+        };
+        status.step = status.step.filter(is_asked_for);
+        let (generation, state) = match &status.found {
+            Some(found) => (found.generation, status.step.unwrap_or(found.state)),
+            None if status.problem.is_some() => (0, ReplicaState::Partial),
+            None => return None,
+        };
+        // A copy can be opened only where no container has a volume of its name.
+        let in_the_way = match state.is_copy() {
+            true => self.runtime.check_volume_idle(&slot.name),
+            false => self.runtime.check_volume_of_tasks(&slot.name),
+        };
+        let since = |at: Millis| Millis(now().0.saturating_sub(at.0));
+        Some(ReplicaReport {
+            copy_of: status.found.as_ref().and_then(|found| found.copy_of),
+            copy_age: status.copied_at.map(since),
+            home_silence: status.home_heard_at.map(since),
+            pause: status.round.map(|round| round.pause),
+            round_bytes: status.round.map_or(0, |round| round.bytes),
+            problem: in_the_way.err().map(|error| error.to_string()).or(status.problem.clone()),
+            remark: status.remark.clone(),
+            outcome: status.outcome.clone(),
+            ..ReplicaReport::new(slot.id, slot.name.clone(), generation, state)
+        })
+    }
+}

@@ -1,0 +1,118 @@
+//! One volume on this node: its order, and all that is known of its data.
+//!
+//! Owns: the state that its loop, its streams and the report share. Does not know: the disk.
+//! Invariant: the word is given and the order read under one lock, so that no answer follows the
+//! decision to open the copy.
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use base::{Millis, Timestamp};
+use copy::Round;
+use copy::frame::Head;
+use ports::volumes::{VolumeOrder, Word};
+use tokio::sync::{mpsc, watch};
+use types::{JobOutcome, NodeId, ReplicaState, VolumeId};
+
+use crate::holder::Arrived;
+use crate::link::ended;
+use crate::{lock, now};
+
+pub(crate) struct Slot {
+    pub(crate) id: VolumeId,
+    pub(crate) name: String,
+    pub(crate) orders: watch::Receiver<Option<VolumeOrder>>,
+    /// Streams of rounds, for the loop.
+    pub(crate) streams: mpsc::Sender<Arrived>,
+    /// A change ends the present stream of rounds, whose peer is gone or has begun a new one.
+    pub(crate) breaks: watch::Sender<()>,
+    /// Held during a round, and while the folder or its record is replaced.
+    pub(crate) folder: Mutex<()>,
+    status: Mutex<Status>,
+}
+
+/// Data on the disk.
+#[derive(Clone, Debug)]
+pub(crate) struct Found {
+    pub(crate) name: String,
+    pub(crate) generation: u64,
+    /// `Open` for a folder.
+    pub(crate) state: ReplicaState,
+    /// The moment of a whole copy.
+    pub(crate) copy_of: Option<Timestamp>,
+}
+
+/// Times are monotonic.
+pub(crate) struct Status {
+    pub(crate) found: Option<Found>,
+    pub(crate) word: Word,
+    /// Moment of the last whole round.
+    pub(crate) copied_at: Option<Millis>,
+    pub(crate) home_heard_at: Option<Millis>,
+    pub(crate) round: Option<Round>,
+    /// The step that a move has reached; it counts while the order asks for it.
+    pub(crate) step: Option<ReplicaState>,
+    pub(crate) problem: Option<String>,
+    pub(crate) remark: Option<String>,
+    pub(crate) outcome: Option<JobOutcome>,
+}
+
+impl Found {
+    pub(crate) fn new(name: &str, generation: u64, state: ReplicaState) -> Self {
+        Self { name: name.to_owned(), generation, state, copy_of: None }
+    }
+
+    pub(crate) fn copy(name: &str, head: &Head) -> Self {
+        let copy_of = (head.round > 0).then_some(Timestamp(head.moment_ms));
+        let state = copy_of.map_or(ReplicaState::Partial, |_| ReplicaState::Whole);
+        Self { copy_of, ..Self::new(name, head.generation, state) }
+    }
+}
+
+impl Slot {
+    pub(crate) fn new(
+        id: VolumeId,
+        name: String,
+        found: Option<Found>,
+        orders: watch::Receiver<Option<VolumeOrder>>,
+    ) -> (Arc<Self>, mpsc::Receiver<Arrived>) {
+        let status = Mutex::new(Status {
+            found,
+            word: Word::new(now()),
+            copied_at: None,
+            home_heard_at: None,
+            round: None,
+            step: None,
+            problem: None,
+            remark: None,
+            outcome: None,
+        });
+        let ((streams, arrived), (breaks, folder)) = (mpsc::channel(1), Default::default());
+        (Arc::new(Self { id, name, orders, streams, breaks, folder, status }), arrived)
+    }
+
+    pub(crate) fn status(&self) -> MutexGuard<'_, Status> {
+        lock(&self.status)
+    }
+
+    pub(crate) fn set_found(&self, generation: u64, state: ReplicaState) {
+        self.status().found = Some(Found::new(&self.name, generation, state));
+    }
+
+    /// Promises `home` not to open the copy for the time of a word, if `me` may still do so.
+    pub(crate) fn give_word(&self, me: NodeId, home: NodeId, generation: u64) -> io::Result<()> {
+        let mut status = self.status();
+        let is_ordered =
+            self.orders.borrow().as_ref().is_some_and(|VolumeOrder { volume, .. }| {
+                (volume.holder, volume.home, volume.generation)
+                    == (Some(me), Some(home), generation)
+            });
+        // Managers that were restored may not know of the last failover.
+        let has_newer = status.found.as_ref().is_some_and(|found| found.generation > generation);
+        if !is_ordered || has_newer || !status.word.give(now()) {
+            return Err(ended("this node does not hold that generation's copy"));
+        }
+        status.home_heard_at = Some(now());
+        Ok(())
+    }
+}

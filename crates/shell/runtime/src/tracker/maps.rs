@@ -1,0 +1,137 @@
+//! Files that programs can write through memory.
+//!
+//! Owns: the records of new maps, by perf_event_open(2), and the lists of those that exist.
+//! Does not know: where in such a file was written; the kernel does not tell.
+//! Invariant: a ring that may have been full counts as a loss.
+
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use nix::sys::stat::makedev;
+
+use super::trace::owned;
+use super::{Event, number};
+
+/// The new maps of one processor.
+#[derive(Debug)]
+pub(super) struct Ring {
+    fd: OwnedFd,
+    /// Of the mapping: a page with the positions, then the records.
+    address: usize,
+    page: usize,
+}
+
+/// The first version of `perf_event_attr`.
+#[derive(Default)]
+#[repr(C)]
+struct Attributes {
+    kind: u32,
+    size: u32,
+    config: u64,
+    sampling: [u64; 3],
+    flags: u64,
+    wakeup_watermark: u32,
+    breakpoint: [u32; 3],
+}
+
+impl Ring {
+    pub(super) fn open(cpu: i32) -> io::Result<Self> {
+        let attributes = Attributes {
+            // The software event that counts nothing.
+            kind: 1,
+            config: 9,
+            size: size_of::<Attributes>() as u32,
+            // watermark, mmap_data, mmap2.
+            flags: 1 << 14 | 1 << 17 | 1 << 23,
+            wakeup_watermark: RING_BYTES as u32 / 4,
+            ..Attributes::default()
+        };
+        let (call, close_on_exec) = (libc::SYS_perf_event_open, 8u64);
+        // SAFETY: the kernel reads `size` bytes of the attributes; the mapping is a new one.
+        unsafe {
+            let fd = owned(libc::syscall(call, &raw const attributes, -1, cpu, -1, close_on_exec))?;
+            let page = libc::sysconf(libc::_SC_PAGESIZE) as usize;
+            let (any, access) = (std::ptr::null_mut(), libc::PROT_READ | libc::PROT_WRITE);
+            match libc::mmap(any, page + RING_BYTES, access, libc::MAP_SHARED, fd.as_raw_fd(), 0) {
+                libc::MAP_FAILED => Err(io::Error::last_os_error()),
+                address => Ok(Self { fd, address: address as usize, page }),
+            }
+        }
+    }
+
+    pub(super) fn fd(&self) -> BorrowedFd<'_> {
+        self.fd.as_fd()
+    }
+
+    /// One caller at a time.
+    pub(super) fn drain(&self, device: u64, tell: &mut dyn FnMut(Event)) {
+        let (first, head) = (self.load(TAIL) as usize, self.load(HEAD) as usize);
+        let mut at = first;
+        while at < head {
+            let word = |index: usize| self.load(self.page + (at + 8 * index) % RING_BYTES);
+            let part = |index, place| number(&word(index).to_ne_bytes(), place).unwrap_or(0);
+            // PERF_RECORD_MMAP2: header, pids, address, length, offset, device, inode, its
+            // generation, protection and flags.
+            if part(0, (0, 4)) == 10
+                && part(8, (4, 4)) & libc::MAP_SHARED as u64 != 0
+                && part(8, (0, 4)) & libc::PROT_WRITE as u64 != 0
+            {
+                // A profiler has had the kernel put a build ID in the place of the inode.
+                if part(0, (4, 2)) & 1 << 14 != 0 {
+                    tell(Event::Lost);
+                } else if makedev(part(5, (0, 4)), part(5, (4, 4))) == device {
+                    tell(Event::Mapped(word(6)));
+                }
+            }
+            at += (part(0, (6, 2)) as usize).max(8);
+        }
+        self.word(TAIL).store(head as u64, Ordering::SeqCst);
+        // The kernel's own record of a loss comes only with the next map.
+        if self.load(HEAD) as usize - first > RING_BYTES - RECORD_BYTES_MAX {
+            tell(Event::Lost);
+        }
+    }
+
+    fn load(&self, offset: usize) -> u64 {
+        self.word(offset).load(Ordering::SeqCst)
+    }
+
+    fn word(&self, offset: usize) -> &AtomicU64 {
+        assert!(offset.is_multiple_of(8) && offset < self.page + RING_BYTES);
+        // SAFETY: aligned, and within the mapping, which lives as long as `self`.
+        unsafe { AtomicU64::from_ptr((self.address + offset) as *mut u64) }
+    }
+}
+
+impl Drop for Ring {
+    fn drop(&mut self) {
+        // SAFETY: the mapping is this one's own, and nothing of it is borrowed.
+        unsafe { libc::munmap(self.address as *mut _, self.page + RING_BYTES) };
+    }
+}
+
+/// Inodes of a process's shared writable maps. Without `device` of all file systems: btrfs names
+/// another one here than to stat(2).
+pub(crate) fn mapped_files(pid: i32, device: Option<u64>) -> Vec<u64> {
+    let inode = |line: &str| {
+        let mut words = line.split_ascii_whitespace();
+        words.nth(1).filter(|access| access.ends_with('s') && access.contains('w'))?;
+        let (major, minor) = words.nth(1)?.split_once(':')?;
+        let [major, minor] = [major, minor].map(|hex| u64::from_str_radix(hex, 16).ok());
+        let own = makedev(major?, minor?);
+        words.next()?.parse().ok().filter(|_| device.is_none_or(|device| device == own))
+    };
+    let maps = std::fs::read(format!("/proc/{pid}/maps")).unwrap_or_default();
+    String::from_utf8_lossy(&maps).lines().filter_map(inode).collect()
+}
+
+/// Offsets of `data_head` and `data_tail` in the first page.
+const HEAD: usize = 1024;
+const TAIL: usize = 1032;
+
+/// The maps of some hundred starts of programs.
+const RING_BYTES: usize = 512 * 1024;
+
+/// With the longest path.
+const RECORD_BYTES_MAX: usize = 8 * 1024;

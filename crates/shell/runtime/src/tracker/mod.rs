@@ -1,0 +1,205 @@
+//! Where files were written, as the kernel tells it.
+//!
+//! Owns: the thread that collects events of one file system, and each reader's share of them.
+//! Does not know: volumes; which inode is which file.
+//! Invariant: a reader gets every write since its last turn, or is told that they are not known.
+
+mod events;
+mod maps;
+mod trace;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+
+use ::copy::Changes;
+use nix::poll::{PollFd, PollFlags, poll};
+
+use self::maps::Ring;
+pub(crate) use self::maps::mapped_files;
+use self::trace::Trace;
+
+#[derive(Debug)]
+pub(crate) struct Tracker {
+    shared: Arc<Shared>,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// One reader.
+#[derive(Debug)]
+pub(crate) struct Watch {
+    tracker: Arc<Tracker>,
+    number: u64,
+}
+
+#[derive(Debug)]
+struct Shared {
+    device: u64,
+    /// The kernel's list of the processors that have a buffer here.
+    processors: String,
+    trace: Trace,
+    rings: Vec<Ring>,
+    /// Held also while the kernel's buffers are read.
+    readers: Mutex<BTreeMap<u64, Collected>>,
+    is_over: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Collected {
+    changes: Changes,
+    count: usize,
+    /// Writes that may end after a freeze without another event.
+    unfinished: Vec<(u64, Range<u64>)>,
+}
+
+/// News of the kernel, with an inode.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Event {
+    Written(u64, Range<u64>),
+    Begun(u64, Range<u64>),
+    Mapped(u64),
+    Lost,
+}
+
+impl Tracker {
+    /// Follows the file system of `folder`; `owner` goes into the name of the trace instance.
+    pub(crate) fn start(folder: &Path, owner: &str) -> io::Result<Arc<Self>> {
+        let (device, processors) = (folder.metadata()?.dev(), std::fs::read_to_string(ONLINE)?);
+        let numbers = parse_list(&processors).ok_or(io::ErrorKind::InvalidData)?;
+        let wanted = events::of_file_system(folder)?;
+        let about = |what| move |error| io::Error::other(format!("{what}: {error}"));
+        let trace = Trace::open(owner, device, &wanted, &numbers).map_err(about("trace events"))?;
+        let rings = numbers.iter().map(|cpu| Ring::open(*cpu).map_err(about("perf events")));
+        let shared = Arc::new(Shared {
+            device,
+            processors,
+            trace,
+            rings: rings.collect::<io::Result<_>>()?,
+            readers: Mutex::default(),
+            is_over: AtomicBool::new(false),
+        });
+        let own = Arc::clone(&shared);
+        let thread = std::thread::Builder::new().name("tracker".into()).spawn(move || own.run())?;
+        Ok(Arc::new(Self { shared, thread: Some(thread) }))
+    }
+
+    pub(crate) fn watch(self: Arc<Self>, folder: &Path) -> io::Result<Watch> {
+        if folder.metadata()?.dev() != self.shared.device {
+            return Err(io::Error::other("it is a file system of its own"));
+        }
+        let mut readers = self.shared.collect();
+        let number = readers.last_key_value().map_or(0, |(last, _)| last + 1);
+        readers.insert(number, Collected::default());
+        drop(readers);
+        Ok(Watch { tracker: self, number })
+    }
+}
+
+impl Drop for Tracker {
+    fn drop(&mut self) {
+        self.shared.is_over.store(true, Ordering::Relaxed);
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+impl Watch {
+    /// The changes since the last call; at the first they are not known.
+    pub(crate) fn take(&self) -> Changes {
+        let shared = &self.tracker.shared;
+        let is_tracked = shared.trace.is_on()
+            && std::fs::read_to_string(ONLINE).is_ok_and(|now| now == shared.processors);
+        let mut readers = shared.collect();
+        let next = readers.entry(self.number).or_default();
+        let Collected { changes, unfinished, .. } = std::mem::take(next);
+        next.changes.ranges = is_tracked.then(BTreeMap::new);
+        unfinished.into_iter().for_each(|(inode, range)| next.add(Event::Written(inode, range)));
+        Changes { ranges: changes.ranges.filter(|_| is_tracked), is_tracked, ..changes }
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        self.tracker.shared.collect().remove(&self.number);
+    }
+}
+
+impl Shared {
+    fn run(&self) {
+        let rings = self.rings.iter().map(|ring| PollFd::new(ring.fd(), PollFlags::POLLIN));
+        let mut rings: Vec<PollFd<'_>> = rings.collect();
+        while !self.is_over.load(Ordering::Relaxed) {
+            let _ = poll(&mut rings, PERIOD_MS);
+            rings.retain(|ring| ring.revents().is_none_or(|got| PollFlags::POLLIN.contains(got)));
+            drop(self.collect());
+        }
+    }
+
+    /// Empties the kernel's buffers.
+    fn collect(&self) -> MutexGuard<'_, BTreeMap<u64, Collected>> {
+        let mut readers = self.readers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tell = |event: Event| readers.values_mut().for_each(|one| one.add(event.clone()));
+        self.trace.drain(&mut tell);
+        self.rings.iter().for_each(|ring| ring.drain(self.device, &mut tell));
+        readers
+    }
+}
+
+impl Collected {
+    fn add(&mut self, event: Event) {
+        let Some(all) = &mut self.changes.ranges else { return };
+        match event {
+            Event::Lost => self.changes.ranges = None,
+            _ if self.count >= RANGES_MAX => self.changes.ranges = None,
+            Event::Mapped(inode) => self.count += usize::from(self.changes.mapped.insert(inode)),
+            Event::Begun(inode, range) => {
+                self.count += 1;
+                self.unfinished.push((inode, range.clone()));
+                self.add(Event::Written(inode, range));
+            }
+            Event::Written(inode, range) => {
+                let ranges = all.entry(inode).or_default();
+                match ranges.last_mut() {
+                    Some(last) if (last.start..=last.end).contains(&range.start) => {
+                        last.end = last.end.max(range.end);
+                    }
+                    _ => {
+                        self.count += 1;
+                        ranges.push(range);
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// `0-3,8`.
+fn parse_list(text: &str) -> Option<Vec<i32>> {
+    let mut numbers = Vec::new();
+    for part in text.trim().split(',') {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        numbers.extend(first.parse::<i32>().ok()?..=last.parse().ok()?);
+    }
+    Some(numbers)
+}
+
+/// A number of the kernel's, of 2, 4 or 8 bytes.
+fn number(bytes: &[u8], (offset, size): (usize, usize)) -> Option<u64> {
+    Some(match *bytes.get(offset..offset + size)? {
+        [a, b] => u16::from_ne_bytes([a, b]).into(),
+        [a, b, c, d] => u32::from_ne_bytes([a, b, c, d]).into(),
+        ref all => u64::from_ne_bytes(all.try_into().ok()?),
+    })
+}
+
+const ONLINE: &str = "/sys/devices/system/cpu/online";
+
+/// A processor's trace buffer holds what it can write in this time.
+const PERIOD_MS: u8 = 100;
+
+/// Of one reader between two rounds: 16 MB.
+const RANGES_MAX: usize = 1_000_000;

@@ -1,0 +1,169 @@
+//! A trace instance of this daemon's own.
+//!
+//! Owns: the instance, and the pages of its ring buffer, as `events/header_page` and
+//! `events/header_event` of tracefs describe them. Does not know: what events mean.
+//! Invariant: the host's own tracing is not touched, and tracefs is mounted nowhere. When the daemon
+//! is killed the kernel stops the instance and frees its buffer.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use nix::sys::stat::{major, minor};
+
+use super::events::{Layout, Need, Wanted, field};
+use super::{Event, number};
+
+#[derive(Debug)]
+pub(super) struct Trace {
+    _mount: OwnedFd,
+    dir: PathBuf,
+    /// Its closing stops the instance.
+    switch: Option<File>,
+    pipes: Vec<File>,
+    layouts: Vec<Layout>,
+    /// Places in a page: of the length of its records, and of these.
+    commit: (usize, usize),
+    data: (usize, usize),
+}
+
+impl Trace {
+    pub(super) fn open(
+        owner: &str,
+        device: u64,
+        wanted: &[Wanted],
+        cpus: &[i32],
+    ) -> io::Result<Self> {
+        let mount = mount_tracefs()?;
+        let root = PathBuf::from(format!("/proc/self/fd/{}", mount.as_raw_fd()));
+        let page = fs::read_to_string(root.join("events/header_page"))?;
+        let (commit, data) =
+            field(&page, "commit").zip(field(&page, "data")).ok_or(io::ErrorKind::InvalidData)?;
+        remove_stopped(&root.join("instances"));
+        let dir = root.join(format!("instances/{PREFIX}{owner}-{}", crate::now_ms()));
+        fs::create_dir(&dir)?;
+        let (pipes, layouts) = (Vec::new(), Vec::new());
+        let mut trace = Self { _mount: mount, dir, switch: None, pipes, layouts, commit, data };
+        fs::write(trace.dir.join("options/disable_on_free"), "1")?;
+        trace.switch = Some(File::options().write(true).open(trace.dir.join("free_buffer"))?);
+        // Only then a page says that events were lost before it.
+        fs::write(trace.dir.join("options/overwrite"), "1")?;
+        fs::write(trace.dir.join("buffer_size_kb"), BUFFER_KB.to_string())?;
+        for cpu in cpus {
+            let path = trace.dir.join(format!("per_cpu/cpu{cpu}/trace_pipe_raw"));
+            trace.pipes.push(File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)?);
+        }
+        for event in wanted {
+            let about = |error| io::Error::other(format!("{}: {error}", event.name));
+            trace.enable(event, device).map_err(about)?;
+        }
+        Ok(trace)
+    }
+
+    fn enable(&mut self, event: &Wanted, device: u64) -> io::Result<()> {
+        let events = self.dir.join("events");
+        let dir = events.join(event.name);
+        match event.need {
+            Need::IfThere if !dir.exists() => return Ok(()),
+            Need::Without(other) if events.join(other).exists() => return Ok(()),
+            _ => {}
+        }
+        let layout = Layout::parse(event, &fs::read_to_string(dir.join("format"))?);
+        self.layouts.push(layout.ok_or_else(|| io::Error::other("it has other fields"))?);
+        // The kernel's own form of a device's number.
+        let device = major(device) << 20 | minor(device);
+        fs::write(dir.join("filter"), format!("dev == {device}{}", event.filter))?;
+        fs::write(dir.join("enable"), "1")
+    }
+
+    pub(super) fn is_on(&self) -> bool {
+        fs::read(self.dir.join("tracing_on")).is_ok_and(|state| state == b"1\n")
+    }
+
+    pub(super) fn drain(&self, tell: &mut dyn FnMut(Event)) {
+        let mut page = vec![0; self.data.0 + self.data.1];
+        for mut pipe in &self.pipes {
+            // More than the buffer held at the beginning: a busy writer would never let it end.
+            for _ in 0..2 * BUFFER_KB * 1024 / page.len() {
+                match pipe.read(&mut page) {
+                    Ok(0) => break,
+                    Ok(count) if self.read_page(&page[..count], tell).is_some() => {}
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                    _ => tell(Event::Lost),
+                }
+            }
+        }
+    }
+
+    /// `None` if events are missing.
+    fn read_page(&self, page: &[u8], tell: &mut dyn FnMut(Event)) -> Option<()> {
+        // The flag for lost events is a high bit of the length, which then fits no page.
+        let mut rest = page.get(self.data.0..)?.get(..number(page, self.commit)? as usize)?;
+        while !rest.is_empty() {
+            let head = number(rest, (0, 4))? as usize;
+            let long = || number(rest, (4, 4)).map(|length| 4 + length as usize);
+            let (start, end) = match head & 31 {
+                // Padding: to the end of the page, or in the place of a filtered event.
+                29 if head == 29 => break,
+                29 => (long()?, long()?),
+                // Times.
+                30 | 31 => (8, 8),
+                0 => (8, long()?),
+                words => (4, 4 + 4 * words),
+            };
+            let record = rest.get(start..end)?;
+            let id = number(record, (0, 2));
+            for layout in self.layouts.iter().filter(|layout| Some(layout.id) == id) {
+                tell(layout.read(record)?);
+            }
+            rest = &rest[end..];
+        }
+        Some(())
+    }
+}
+
+impl Drop for Trace {
+    fn drop(&mut self) {
+        (self.switch, self.pipes) = (None, Vec::new());
+        let _ = fs::remove_dir(&self.dir);
+    }
+}
+
+/// Removes the instances that killed daemons have left. The kernel refuses one that is open.
+fn remove_stopped(instances: &Path) {
+    for instance in fs::read_dir(instances).into_iter().flatten().flatten() {
+        if instance.file_name().to_string_lossy().starts_with(PREFIX)
+            && fs::read(instance.path().join("tracing_on")).is_ok_and(|state| state == b"0\n")
+        {
+            let _ = fs::remove_dir(instance.path());
+        }
+    }
+}
+
+fn mount_tracefs() -> io::Result<OwnedFd> {
+    const CLOSE_ON_EXEC: libc::c_long = 1;
+    const CREATE: libc::c_long = 6;
+    const NONE: libc::c_long = 0;
+    // SAFETY: the calls take numbers and one string that ends with zero; both descriptors are new.
+    unsafe {
+        let context = owned(libc::syscall(libc::SYS_fsopen, c"tracefs".as_ptr(), CLOSE_ON_EXEC))?;
+        let fd = context.as_raw_fd();
+        nix::Error::result(libc::syscall(libc::SYS_fsconfig, fd, CREATE, NONE, NONE, NONE))?;
+        owned(libc::syscall(libc::SYS_fsmount, fd, CLOSE_ON_EXEC, NONE))
+    }
+}
+
+/// # Safety
+/// `result` is that of a call which returns a new descriptor.
+pub(super) unsafe fn owned(result: libc::c_long) -> io::Result<OwnedFd> {
+    let fd = nix::Error::result(result)? as i32;
+    // SAFETY: the caller's.
+    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+}
+
+const PREFIX: &str = "shoal-writes-";
+
+/// For each processor: 50,000 events.
+const BUFFER_KB: usize = 2048;

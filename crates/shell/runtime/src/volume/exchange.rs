@@ -1,0 +1,144 @@
+//! Volumes that change their data: opened copies, restored backups, kept folders.
+//!
+//! Owns: the renames, and the names of kept volumes. Does not know: why data is replaced.
+//! Invariant: nothing is deleted here, and a folder changes its name together with its record.
+//! All calls block.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use base::Timestamp;
+use shim::files;
+use types::VolumePolicy;
+
+use super::{CONTENT, FORMAT, RECORD, Volume, VolumeMark};
+use crate::events::RuntimeEvent;
+use crate::{ContainerRuntime, now_ms};
+
+impl Volume {
+    /// Without the labels that would have it copied or backed up.
+    pub(super) fn into_kept(mut self, name: &str, reason: &str) -> Self {
+        self.labels.retain(|label, _| !VolumePolicy::reads(label));
+        Self { name: name.into(), mark: None, kept: Some(reason.into()), anonymous: false, ..self }
+    }
+}
+
+impl ContainerRuntime {
+    /// Name of the folder with a volume's files, in the volume's own.
+    pub const VOLUME_CONTENT: &'static str = CONTENT;
+
+    /// Has a folder for each volume. Names that begin with a dot are free for other uses.
+    #[must_use]
+    pub fn volumes_dir(&self) -> &Path {
+        &self.inner.volumes.dir
+    }
+
+    /// Wakes when a named volume has come or gone.
+    #[must_use]
+    pub fn watch_volumes(&self) -> tokio::sync::watch::Receiver<()> {
+        self.inner.volumes.changed.subscribe()
+    }
+
+    pub fn mark_volume(&self, name: &str, mark: VolumeMark) -> io::Result<()> {
+        let _turn = self.inner.volumes.turn();
+        let volume = self.volume(name).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
+        let path = self.volumes_dir().join(name).join(RECORD);
+        files::write_record(&path, &Volume { mark: Some(mark), kept: None, ..volume })
+    }
+
+    /// Renames a volume to `NAME.kept-TIME`, and returns that name; `None` if there is no volume.
+    pub fn keep_volume(&self, name: &str, reason: &str) -> io::Result<Option<String>> {
+        let _turn = self.inner.volumes.turn();
+        self.put_aside(name, reason)
+    }
+
+    /// Makes a kept volume of `staged`, a folder with [`Self::VOLUME_CONTENT`]; returns its name.
+    pub fn keep_folder(&self, staged: &Path, volume: Volume, reason: &str) -> io::Result<String> {
+        let _turn = self.inner.volumes.turn();
+        let name = self.kept_name(&volume.name);
+        self.put(staged, volume.into_kept(&name, reason))?;
+        Ok(name)
+    }
+
+    /// Makes a new volume of `staged`.
+    pub fn add_volume(&self, staged: &Path, volume: Volume) -> io::Result<()> {
+        let _turn = self.inner.volumes.turn();
+        self.put(staged, volume)
+    }
+
+    /// Makes a volume of `staged`. One of the same name is kept, under the name that is returned.
+    pub fn replace_volume(
+        &self,
+        staged: &Path,
+        volume: Volume,
+        reason: &str,
+    ) -> io::Result<Option<String>> {
+        let _turn = self.inner.volumes.turn();
+        let (place, volume) = (self.place(&volume.name)?, Volume { format: FORMAT, ..volume });
+        // First what a full disk can refuse.
+        files::write_record(&staged.join(RECORD), &volume)?;
+        let kept = self.put_aside(&volume.name, reason)?;
+        if let Err(error) = self.rename_to(staged, &volume.name) {
+            // Else the next task would begin with an empty volume.
+            kept.iter().try_for_each(|kept| fs::rename(self.volumes_dir().join(kept), &place))?;
+            return Err(error);
+        }
+        Ok(kept)
+    }
+
+    fn put(&self, staged: &Path, volume: Volume) -> io::Result<()> {
+        let volume = Volume { format: FORMAT, ..volume };
+        files::write_record(&staged.join(RECORD), &volume)?;
+        self.rename_to(staged, &volume.name)
+    }
+
+    fn put_aside(&self, name: &str, reason: &str) -> io::Result<Option<String>> {
+        let place = self.place(name)?;
+        if !place.exists() {
+            return Ok(None);
+        }
+        self.check_volume_idle(name)?;
+        self.inner.volumes.unmount(name);
+        // Somebody may have put files there by hand.
+        let volume = self.volume(name).map_err(io::Error::other)?.unwrap_or_default();
+        let kept = self.kept_name(name);
+        self.rename_to(&place, &kept)?;
+        self.inner.events.tell(|| RuntimeEvent::VolumeRemoved(name.to_owned()));
+        let record = Volume { format: FORMAT, ..volume.into_kept(&kept, reason) };
+        if let Err(error) = files::write_record(&self.place(&kept)?.join(RECORD), &record) {
+            tracing::warn!(volume = kept, %error, "the reason why a volume is kept is not recorded");
+        }
+        Ok(Some(kept))
+    }
+
+    /// Fails if the name is taken: no volume's folder is empty.
+    fn rename_to(&self, folder: &Path, name: &str) -> io::Result<()> {
+        fs::rename(folder, self.place(name)?)?;
+        File::open(self.volumes_dir())?.sync_all()?;
+        self.inner.volumes.changed.send_replace(());
+        self.inner.events.tell(|| RuntimeEvent::VolumeCreated(name.to_owned()));
+        Ok(())
+    }
+
+    fn place(&self, name: &str) -> io::Result<PathBuf> {
+        types::check_volume_name("name", name).map_err(|fault| io::Error::other(fault.message))?;
+        Ok(self.volumes_dir().join(name))
+    }
+
+    fn kept_name(&self, name: &str) -> String {
+        let (stem, mut at) = (&name[..name.floor_char_boundary(STEM_BYTES_MAX)], now_ms());
+        loop {
+            let (year, month, day, hour, minute, second, _) = Timestamp(at).civil();
+            let kept =
+                format!("{stem}.kept-{year}{month:02}{day:02}-{hour:02}{minute:02}{second:02}");
+            if !self.volumes_dir().join(&kept).exists() {
+                return kept;
+            }
+            at += 1_000;
+        }
+    }
+}
+
+/// Leaves room for the ending within the 255 bytes of a name.
+const STEM_BYTES_MAX: usize = 234;

@@ -1,0 +1,260 @@
+//! The containers that write to a volume.
+//!
+//! Owns: freezing all of them through their shims, and their lease.
+//! Does not know: what is read meanwhile.
+//! Invariant: a freeze counts only if each shim says that it held, and no container with the volume
+//! has begun or ended during it.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+use std::time::{Duration, Instant};
+
+use ::copy::{Changes, Writers};
+use base::Millis;
+use nix::time::{ClockId, clock_gettime};
+use shim::proto::{Decoder, Report, Request};
+use tokio::sync::OwnedMutexGuard;
+
+use crate::ContainerRuntime;
+use crate::container::{Container, Phase};
+use crate::tracker::{Tracker, Watch, mapped_files};
+
+/// The writers of one volume, for one reader. All calls block.
+#[derive(Debug)]
+pub struct VolumeWriters {
+    runtime: ContainerRuntime,
+    name: String,
+    watch: io::Result<Watch>,
+    /// Files that were mapped at the last freeze.
+    mapped: BTreeSet<u64>,
+    holds: Vec<Hold>,
+    /// The containers at the freeze.
+    phases: Vec<(String, Phase)>,
+    began: Instant,
+    prolonged: Instant,
+}
+
+/// A connection to a shim, whose end thaws the container.
+#[derive(Debug)]
+struct Hold {
+    stream: UnixStream,
+    decoder: Decoder,
+    /// Keeps out a user's pause, and other readers' freezes.
+    _turn: OwnedMutexGuard<()>,
+}
+
+impl ContainerRuntime {
+    /// Has the container killed at `until`, by `CLOCK_BOOTTIME`, unless this is called again.
+    pub async fn lease_container(&self, id: &str, until: Option<Millis>) {
+        let Ok(container) = self.container(id) else { return };
+        let at_ms = until.map_or(0, |until| until.0.max(1));
+        container.kill_at.store(at_ms, Ordering::Relaxed);
+        if container.phase() == Phase::Created {
+            // A shim that is being started has the time before this one.
+            drop(container.shared.turn.lock().await);
+        }
+        container.request(Request::KillAt { at_ms }).await;
+    }
+
+    /// Begins to track the writes to a volume. Blocks.
+    #[must_use]
+    pub fn volume_writers(&self, name: &str) -> VolumeWriters {
+        let watch = || {
+            let folder = self.volume_path(name);
+            let shared = &self.inner.volumes.tracker;
+            let mut shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let start = || Tracker::start(self.volumes_dir(), &self.inner.options.instance_id);
+            let tracker = shared.upgrade().map_or_else(start, Ok)?;
+            *shared = Arc::downgrade(&tracker);
+            tracker.watch(&folder)
+        };
+        VolumeWriters {
+            runtime: self.clone(),
+            name: name.to_owned(),
+            watch: watch(),
+            mapped: BTreeSet::new(),
+            holds: Vec::new(),
+            phases: Vec::new(),
+            began: Instant::now(),
+            prolonged: Instant::now(),
+        }
+    }
+
+    /// Refuses a volume that a container has which no task made.
+    pub fn check_volume_of_tasks(&self, name: &str) -> io::Result<()> {
+        match self.with_volume(name).iter().find(|one| one.record.standalone().is_some()) {
+            Some(own) => Err(io::Error::other(format!("container {} has the volume", own.name()))),
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses also a volume with which a task runs, as `ResourceBusy`.
+    pub fn check_volume_idle(&self, name: &str) -> io::Result<()> {
+        self.check_volume_of_tasks(name)?;
+        match self.with_volume(name).iter().find(|one| one.phase().is_alive()) {
+            Some(alive) => Err(busy(alive, "runs with the volume")),
+            None => Ok(()),
+        }
+    }
+
+    /// The ID of the running task that has had the volume longest.
+    #[must_use]
+    pub fn task_with_volume(&self, name: &str) -> Option<String> {
+        let all = self.with_volume(name).into_iter();
+        let tasks = all.filter(|one| one.phase().is_alive() && one.record.standalone().is_none());
+        let started = tasks.filter_map(|one| Some((*one.started_at.get()?, one.record.id.clone())));
+        started.min().map(|(_, id)| id)
+    }
+
+    /// In the order of their IDs.
+    fn with_volume(&self, name: &str) -> Vec<Arc<Container>> {
+        let mut all = self.inner.all_containers();
+        all.retain(|one| one.record.volumes.iter().any(|volume| volume == name));
+        all
+    }
+}
+
+impl VolumeWriters {
+    /// The reason why changed files are read as a whole.
+    #[must_use]
+    pub fn untracked(&self) -> Option<&io::Error> {
+        self.watch.as_ref().err()
+    }
+
+    /// Refuses a container whose shim can neither freeze it nor end its lease.
+    pub fn check_shims(&self) -> io::Result<()> {
+        let is_old = |one: &&Arc<Container>| {
+            matches!(one.phase(), Phase::Running { .. }) && one.features.load(Ordering::Relaxed) < 2
+        };
+        let words = "was started by an earlier release; `shoal service update --force` replaces it";
+        let all = self.runtime.with_volume(&self.name);
+        all.iter().find(is_old).map_or(Ok(()), |old| Err(busy(old, words)))
+    }
+
+    /// Of the containers that have been started.
+    fn phases(&self) -> Vec<(String, Phase)> {
+        let all = self.runtime.with_volume(&self.name).into_iter();
+        let all = all.map(|one| (one.record.id.clone(), one.phase()));
+        all.filter(|(_, phase)| *phase != Phase::Created).collect()
+    }
+
+    fn changes(&mut self, frozen: &[Arc<Container>]) -> io::Result<Changes> {
+        let device = fs::metadata(self.runtime.volume_path(&self.name))?.dev();
+        let taken = self.watch.as_ref().map(Watch::take);
+        let mut changes = taken.unwrap_or_default();
+        changes.mapped.append(&mut self.mapped);
+        // Most programs map no file, and a database has many processes.
+        if changes.ranges.is_none() || !changes.mapped.is_empty() {
+            let groups = &self.runtime.inner.cgroups;
+            let pids = frozen.iter().flat_map(|one| groups.processes(&one.record.cgroup));
+            let device = changes.is_tracked.then_some(device);
+            self.mapped = pids.flat_map(|pid| mapped_files(pid, device)).collect();
+            changes.mapped.extend(&self.mapped);
+        }
+        Ok(changes)
+    }
+}
+
+impl Writers for VolumeWriters {
+    fn freeze(&mut self) -> io::Result<Changes> {
+        self.check_shims()?;
+        self.phases = self.phases();
+        let mut alive = self.runtime.with_volume(&self.name);
+        alive.retain(|one| one.phase().is_alive());
+        let mut holds = alive.iter().map(|one| Hold::open(one)).collect::<io::Result<Vec<_>>>()?;
+        (self.began, self.prolonged) = (Instant::now(), Instant::now());
+        holds.iter_mut().for_each(|hold| hold.send(&Request::Freeze { until_ms: hold_end() }));
+        if let Some(at) = holds.iter_mut().position(|hold| !hold.is_frozen()) {
+            return Err(busy(&alive[at], "does not stand still within a second"));
+        }
+        self.holds = holds;
+        self.changes(&alive)
+    }
+
+    fn proceed(&mut self) -> io::Result<()> {
+        if self.holds.is_empty() || self.prolonged.elapsed() < HOLD / 4 {
+            return Ok(());
+        }
+        if self.began.elapsed() > PAUSE_MAX {
+            let problem = format!("its containers would stand still for more than {PAUSE_MAX:?}");
+            return Err(io::Error::new(io::ErrorKind::Unsupported, problem));
+        }
+        self.prolonged = Instant::now();
+        let request = Request::KeepFrozen { until_ms: hold_end() };
+        self.holds.iter_mut().for_each(|hold| hold.send(&request));
+        Ok(())
+    }
+
+    fn thaw(&mut self) -> bool {
+        let is_same = self.phases().iter().all(|one| self.phases.contains(one));
+        self.holds.iter_mut().for_each(|hold| hold.send(&Request::Thaw));
+        // Each answers before its turn is given back.
+        let broken = self.holds.drain(..).map(|mut hold| hold.is_frozen()).filter(|held| !held);
+        broken.count() == 0 && is_same
+    }
+}
+
+impl Hold {
+    fn open(container: &Container) -> io::Result<Self> {
+        let deadline = Instant::now() + HOLD;
+        let turn = loop {
+            match Arc::clone(&container.shared.turn).try_lock_owned() {
+                Ok(turn) if container.phase() != Phase::Starting => break turn,
+                _ if Instant::now() > deadline => return Err(busy(container, "is being changed")),
+                _ => {}
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        };
+        let stream = File::open(&container.run_dir).and_then(|dir| {
+            UnixStream::connect(format!(
+                "/proc/self/fd/{}/{}",
+                dir.as_raw_fd(),
+                shim::files::SOCKET
+            ))
+        });
+        let stream = stream.map_err(|_| busy(container, "is ending"))?;
+        stream.set_read_timeout(Some(HOLD))?;
+        Ok(Self { stream, decoder: Decoder::default(), _turn: turn })
+    }
+
+    /// A shim that is gone shows by the answer.
+    fn send(&mut self, request: &Request) {
+        let _ = self.stream.write_all(&request.encode());
+    }
+
+    fn is_frozen(&mut self) -> bool {
+        let mut buffer = [0; 4096];
+        loop {
+            match self.decoder.next_report() {
+                Ok(Some(Report::Frozen(is_so))) => return is_so,
+                Ok(Some(_)) => {}
+                Ok(None) => match self.stream.read(&mut buffer) {
+                    Ok(0) | Err(_) => return false,
+                    Ok(count) => self.decoder.push(&buffer[..count]),
+                },
+                Err(_) => return false,
+            }
+        }
+    }
+}
+
+fn busy(container: &Container, words: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::ResourceBusy, format!("container {} {words}", container.name()))
+}
+
+fn hold_end() -> u64 {
+    let now = clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::ZERO, Into::into);
+    Millis::from_duration(now + HOLD).0
+}
+
+/// A shim thaws by itself this long after the reader's last sign of progress.
+const HOLD: Duration = Duration::from_secs(2);
+
+/// Enough for some 15 GB of files that have to be read as a whole.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
