@@ -25,6 +25,12 @@ pub(crate) fn everything_below(folder: &Path) {
             // It may have ended meanwhile.
             let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
         }
+        // On version 1 a frozen process does not die, and its shim thaws it no more.
+        for state in
+            cgroups.iter().map(|group| group.join("freezer.state")).filter(|at| at.exists())
+        {
+            let _ = fs::write(state, "THAWED");
+        }
         Ok(pids.is_empty())
     });
     if let Err(error) = ended {
@@ -39,6 +45,9 @@ pub(crate) fn everything_below(folder: &Path) {
         remove_cgroup(&cgroup);
     }
     for id in instances(folder) {
+        // The stopped trace instance of a daemon that was killed while it copied a volume.
+        let remove = "mount -t tracefs none $0 && rmdir $0/instances/shoal-writes-$1-*";
+        drop(tool("unshare", &["-m", "sh", "-c", remove, "/sys/kernel/tracing", &id]));
         let pattern = format!("*/shoal/{id}*");
         let find = ["/sys/fs/cgroup", "-depth", "-type", "d", "-path", &pattern];
         // A cgroup that is in use stays and is reported by whoever uses it.

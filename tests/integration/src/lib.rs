@@ -17,6 +17,8 @@ mod image;
 mod lab;
 mod leftovers;
 mod load;
+mod plug;
+mod postgres;
 mod registry;
 mod traffic;
 mod turns;
@@ -32,6 +34,8 @@ pub use image::{Layer, make_layout};
 pub use lab::{Lab, program, v6_address};
 pub use leftovers::{Leftovers, cgroups};
 pub use load::{Arrived, Load};
+pub use plug::{Bank, Loss};
+pub use postgres::{MACHINE_IMAGE, MACHINE_MOUNT, import_machine};
 pub use registry::Registry;
 pub use traffic::{
     Seen, ask_tcp, ask_udp, ask_with_word, connections, connects_to, in_namespace, udp_refused,

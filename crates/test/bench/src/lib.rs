@@ -13,6 +13,7 @@ mod docker;
 pub mod etcd;
 mod figure;
 pub mod network;
+pub mod plug;
 pub mod pull;
 pub mod raft;
 pub mod reach;

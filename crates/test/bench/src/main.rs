@@ -26,8 +26,8 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 /// Measures, and writes what was measured to target/bench.jsonl.
 #[derive(Parser)]
 struct Args {
-    /// Which ones: containers, pull, scheduler, raft, failover, create, takeover, network, dns,
-    /// reach, tunnel, api, run; all without a name
+    /// Which ones: containers, pull, scheduler, raft, failover, create, takeover, plug, network,
+    /// dns, reach, tunnel, api, run; all without a name
     names: Vec<String>,
     /// Seconds of each measurement of the log
     #[arg(long, default_value_t = 5)]
@@ -65,7 +65,7 @@ impl From<Figure> for Row {
     }
 }
 
-const BENCHMARKS: [&str; 13] = [
+const BENCHMARKS: [&str; 14] = [
     "containers",
     "pull",
     "scheduler",
@@ -73,6 +73,7 @@ const BENCHMARKS: [&str; 13] = [
     "failover",
     "create",
     "takeover",
+    "plug",
     "network",
     "dns",
     "reach",
@@ -123,6 +124,9 @@ fn main() -> Result<()> {
     }
     if wanted("takeover") {
         show(takeover::measure(args.trials)?)?;
+    }
+    if wanted("plug") {
+        show(bench::plug::measure(args.rounds)?)?;
     }
     if wanted("network") {
         show(runtime.block_on(network::changes(args.rounds))?)?;

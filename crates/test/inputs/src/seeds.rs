@@ -69,6 +69,8 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "proposal" => vec![proposal()],
         "snapshot" => vec![snapshot()],
         "shim_frames" => vec![shim_frames()],
+        "copy_frame" => vec![copy_frame()],
+        "backup_documents" => texts(&BACKUP_DOCUMENTS),
         "netd_frames" | "netd_journal" => netd::fuzzing::seeds(&network_map()),
         "netd_question" => QUESTIONS.iter().map(|(name, kind)| question(name, *kind)).collect(),
         "netd_server_answer" => vec![server_answer()],
@@ -242,6 +244,19 @@ fn network_check() -> Vec<u8> {
         paths: nodes.map(path).collect(),
         strangers: vec![[192, 0, 2, 7].into()],
     })
+}
+
+const BACKUP_DOCUMENTS: [&str; 2] = [
+    r#"{"nodes":[{"name":"a\\xff\\u00e9\\n","type":"file","mtime":"2026-01-02T03:04:05.6Z"}]}"#,
+    "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY='b'\nAWS_ENDPOINT_URL=http://127.0.0.1:1",
+];
+
+fn copy_frame() -> Vec<u8> {
+    let dir =
+        |parent| copy::Entry { parent, name: ".a".into(), mode: 0o40_755, ..Default::default() };
+    let (tree, mut bytes) = (copy::Tree { entries: [0, 0, 1].map(dir).into() }, Vec::new());
+    copy::frame::Frame::End(copy::frame::State { tree, ..Default::default() }).encode(&mut bytes);
+    bytes
 }
 
 fn shim_frames() -> Vec<u8> {

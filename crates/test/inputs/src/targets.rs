@@ -25,7 +25,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 30] = [
+pub const TARGETS: [Target; 32] = [
     Target { name: "api_body", run: api_body },
     Target { name: "compose_file", run: compose_file },
     Target { name: "container_request", run: container_request },
@@ -37,6 +37,8 @@ pub const TARGETS: [Target; 30] = [
     Target { name: "proposal", run: proposal },
     Target { name: "snapshot", run: snapshot },
     Target { name: "shim_frames", run: shim_frames },
+    Target { name: "copy_frame", run: copy_frame },
+    Target { name: "backup_documents", run: backup_documents },
     Target { name: "netd_frames", run: netd::fuzzing::frames },
     Target { name: "netd_journal", run: netd::fuzzing::journal },
     Target { name: "netd_question", run: netd_question },
@@ -178,6 +180,21 @@ fn network_check(bytes: &[u8]) {
     let verdicts = dispatch::judge_paths(&view, &network, &answers);
     let most = nodes.len() * (limits::CHECK_TEXTS_MAX + limits::CHECK_TEXTS_MAX + nodes.len());
     assert!(verdicts.len() <= most);
+}
+
+fn copy_frame(bytes: &[u8]) {
+    if let Ok(copy::frame::Frame::End(state)) = copy::frame::Frame::parse(bytes)
+        && state.tree.check().is_ok()
+    {
+        for path in (0..state.tree.entries.len()).map(|at| state.tree.path(at)) {
+            assert!(path.components().all(|part| matches!(part, std::path::Component::Normal(_))));
+        }
+    }
+}
+
+fn backup_documents(bytes: &[u8]) {
+    let _ = backup::check_directory(bytes);
+    let _ = backup::BucketAccess::parse(&String::from_utf8_lossy(bytes));
 }
 
 fn shim_frames(bytes: &[u8]) {

@@ -38,7 +38,10 @@ impl Trace {
     ) -> io::Result<Self> {
         let mount = mount_tracefs()?;
         let root = PathBuf::from(format!("/proc/self/fd/{}", mount.as_raw_fd()));
-        let page = fs::read_to_string(root.join("events/header_page"))?;
+        // The file ends after the first read, however short that was.
+        let mut page = [0; 4096];
+        let length = File::open(root.join("events/header_page"))?.read(&mut page)?;
+        let page = String::from_utf8_lossy(&page[..length]);
         let (commit, data) =
             field(&page, "commit").zip(field(&page, "data")).ok_or(io::ErrorKind::InvalidData)?;
         remove_stopped(&root.join("instances"));

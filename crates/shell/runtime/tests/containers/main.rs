@@ -14,11 +14,13 @@ mod life;
 mod logs;
 mod probe;
 mod registry;
+mod scribble;
 mod security;
 mod standalone;
 mod standalone_files;
 mod support;
 mod transfer;
+mod volumes;
 
 use std::process::ExitCode;
 
@@ -41,6 +43,7 @@ fn main() -> ExitCode {
         images::TESTS,
         registry::TESTS,
         transfer::TESTS,
+        volumes::TESTS,
         standalone::TESTS,
         standalone_files::TESTS,
     ]

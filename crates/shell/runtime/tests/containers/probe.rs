@@ -11,6 +11,7 @@ pub(crate) fn run(args: &[String]) -> ExitCode {
         Some("device") => device(args[1].parse().unwrap(), args[2].parse().unwrap()),
         Some("allocate") => allocate(args[1].parse().unwrap()),
         Some("forks") => forks(args[1].parse().unwrap()),
+        Some("scribble") => crate::scribble::run(),
         other => panic!("no probe {other:?}"),
     }
     ExitCode::SUCCESS

@@ -95,6 +95,9 @@ fn check_policy(node: &Node, wanted: &VolumeRequest) -> Result<(), Fault> {
     let Some(label) = policy.protection() else { return Ok(()) };
     let known = find(node, &wanted.name).ok().map(|known| VolumePolicy::parse(&known.labels).ok());
     let problem = match known {
+        _ if node.facts_now().is_some_and(|facts| !facts.member) => {
+            "copies and backups need a swarm: run `shoal swarm init` first"
+        }
         _ if wanted.name.is_empty() => "give the volume a name",
         _ if !wanted.driver_opts.is_empty() => "not for a volume that is mounted from elsewhere",
         Some(known) if known != Some(policy) => {

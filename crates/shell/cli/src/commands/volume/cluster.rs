@@ -76,8 +76,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
             if let Some((flag, _)) = given.iter().find(|(_, value)| value.as_deref() == Some("")) {
                 return Err(CliError::usage(flag, "it is empty: write a value, or leave it out"));
             }
-            let at = at.map(|text| logs::time("--at", &text, now())).transpose()?;
-            let at = at.map(|at| at.0.to_string());
+            let at = at.as_deref().map(moment).transpose()?.map(|at| at.0.to_string());
             (volume, format!("restore?{}", query([("at", at.as_deref()), ("as", name.as_deref())])))
         }
         Command::Backups { key: true, .. } => {
@@ -94,6 +93,14 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
     };
     let answer: Value = daemon.post(&format!("{ALL}/{}/{action}", escaped(&volume)), &()).await?;
     print_line(answer["Message"].as_str().unwrap_or(&volume))
+}
+
+/// A time of `volume backups` means that backup, also when it is cut to whole seconds.
+fn moment(text: &str) -> Result<Timestamp, CliError> {
+    match base::time::parse_rfc3339_ns(text) {
+        Some(ns) => Ok(Timestamp(ns / 1_000_000 + if text.contains('.') { 0 } else { 999 })),
+        None => logs::time("at", text, now()),
+    }
 }
 
 pub(super) async fn ls(daemon: &mut Daemon, args: &super::Ls) -> Result<(), CliError> {

@@ -1,0 +1,177 @@
+//! Freezes, leases, and the tracker against programs that write in every way.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+use std::{fs, io};
+
+use base::Millis;
+use copy::{Changes, Scanner, Writers};
+use nix::time::{ClockId, clock_gettime};
+use ports::runtime::{ContainerConfig, Runtime};
+use runtime::VolumeWriters;
+use shim::cgroup::Cgroups;
+use types::{Mount, MountKind};
+
+use crate::scribble::{FILE_BYTES, WAYS};
+use crate::support::{Host, block_on, eventually, probe, shell, with};
+
+pub(crate) const TESTS: &[crate::Test] = &[
+    ("volume_freezes_end_by_themselves", || block_on(freezes_end_by_themselves())),
+    ("volume_leases_kill_also_the_frozen", || block_on(leases_kill_also_the_frozen())),
+    ("volume_rounds_see_all_ways_on_ext4", || block_on(rounds_see_all_ways("ext4"))),
+    ("volume_rounds_see_all_ways_on_xfs", || block_on(rounds_see_all_ways("xfs"))),
+    ("volume_rounds_see_all_ways_untracked", || block_on(rounds_see_all_ways("tmpfs"))),
+];
+
+fn with_volume(config: ContainerConfig) -> ContainerConfig {
+    let (source, target) = ("data".into(), "/v".into());
+    let mount = Mount { kind: MountKind::Volume, source, target, ..Mount::default() };
+    with(config, |config| config.spec.mounts = vec![mount])
+}
+
+async fn freezes_end_by_themselves() {
+    let host = Host::new().await;
+    host.start(&with_volume(shell("a", "sleep 600"))).await.unwrap();
+    let is_frozen = || Cgroups::detect().unwrap().is_frozen(&host.group().join("a"));
+    let mut writers = host.runtime.volume_writers("data");
+    writers.freeze().unwrap();
+    assert!(is_frozen() && writers.thaw() && !is_frozen());
+
+    writers.freeze().unwrap();
+    eventually("the thaw, though the reader hangs", async || !is_frozen()).await;
+    writers.proceed().unwrap();
+    assert!(!writers.thaw(), "the program has run meanwhile");
+
+    writers.freeze().unwrap();
+    host.run(&with_volume(shell("b", "true"))).await;
+    assert!(!writers.thaw(), "another program has run meanwhile");
+
+    host.runtime.pause("a").await.unwrap();
+    writers.freeze().unwrap();
+    assert!(writers.thaw() && is_frozen(), "a user's pause stays");
+    host.runtime.unpause("a").await.unwrap();
+
+    writers.freeze().unwrap();
+    drop(writers);
+    eventually("the thaw, when the reader is gone", async || !is_frozen()).await;
+}
+
+async fn leases_kill_also_the_frozen() {
+    let host = Host::new().await;
+    let now = || Millis::from_duration(clock_gettime(ClockId::CLOCK_BOOTTIME).unwrap().into());
+    for id in ["late", "lifted"] {
+        host.runtime.create(&shell(id, "sleep 600")).await.unwrap();
+        host.runtime.lease_container(id, Some(now())).await;
+    }
+    let error = host.runtime.start("late").await.unwrap_err();
+    assert!(error.to_string().contains("must not run twice"), "{error}");
+    host.runtime.lease_container("lifted", None).await;
+    host.runtime.start("lifted").await.unwrap();
+    host.runtime.pause("lifted").await.unwrap();
+    let until = Millis(now().0 + 300);
+    host.runtime.lease_container("lifted", Some(until)).await;
+    assert_eq!(host.wait("lifted").await.code, 137);
+    assert!(now() >= until);
+}
+
+/// Reads all files at the end of each freeze.
+struct Witness {
+    writers: VolumeWriters,
+    folder: PathBuf,
+    files: BTreeMap<PathBuf, Vec<u8>>,
+    /// Freezes at which the ranges were known.
+    tracked: u32,
+}
+
+impl Writers for Witness {
+    fn freeze(&mut self) -> io::Result<Changes> {
+        self.writers.freeze().inspect(|changes| self.tracked += u32::from(changes.ranges.is_some()))
+    }
+
+    fn proceed(&mut self) -> io::Result<()> {
+        self.writers.proceed()
+    }
+
+    fn thaw(&mut self) -> bool {
+        let files = fs::read_dir(&self.folder).unwrap().flatten();
+        let read =
+            |file: fs::DirEntry| Some((file.file_name().into(), fs::read(file.path()).ok()?));
+        self.files = files.filter_map(read).collect();
+        self.writers.thaw()
+    }
+}
+
+/// A new file system in the place of the host's volumes.
+struct Disk(PathBuf);
+
+impl Disk {
+    fn mount(host: &Host, kind: &str) -> Option<Self> {
+        let (image, place) = (host.dir.path().join("disk"), host.data_dir().join("volumes"));
+        let mut mount = Command::new("/bin/busybox");
+        mount.args(["mount", "-t", kind]);
+        if kind != "tmpfs" {
+            fs::File::create(&image).unwrap().set_len(512 << 20).unwrap();
+            let made = Command::new(format!("/sbin/mkfs.{kind}")).arg("-q").arg(&image).status();
+            assert!(made.ok()?.success());
+            mount.args(["-o", "loop"]);
+        }
+        mount.args([&image, &place]).status().unwrap().success().then_some(Self(place))
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        let _ = nix::mount::umount2(&self.0, nix::mount::MntFlags::MNT_DETACH);
+    }
+}
+
+async fn rounds_see_all_ways(kind: &str) {
+    let host = Host::new().await;
+    let Some(_disk) = Disk::mount(&host, kind) else {
+        return println!("skipped: this machine cannot make and mount {kind}");
+    };
+    let mut config = with_volume(probe("a", &["scribble"]));
+    // The default profile forbids io_uring.
+    config.spec.privileges = serde_json::from_str(r#"{"Seccomp":{"Mode":"unconfined"}}"#).unwrap();
+    host.start(&config).await.unwrap();
+    eventually("all ways", async || host.output("a").await.contains("anew")).await;
+    let (writers, folder) = (host.runtime.volume_writers("data"), host.runtime.volume_path("data"));
+    let is_tracked = kind != "tmpfs";
+    assert_eq!(writers.untracked().is_none(), is_tracked, "{:?}", writers.untracked());
+    let (mut scanner, mut copy) = (Scanner::new(folder.clone()), BTreeMap::<u64, Vec<u8>>::new());
+    let mut witness = Witness { writers, folder, files: BTreeMap::new(), tracked: 0 };
+    let rounds = std::env::var("SHOAL_ROUNDS").map_or(25, |text| text.parse().unwrap());
+    for left in (0..rounds).rev() {
+        tokio::time::sleep(Duration::from_millis(25)).await;
+        if left == 0 {
+            assert_eq!(host.stop("a", 0).await.code, 137, "{}", host.output("a").await);
+        }
+        let round = scanner.round(&mut witness, &mut |object, at, bytes| {
+            let (file, end) = (copy.entry(object).or_default(), at as usize + bytes.len());
+            file.resize(file.len().max(end), 0xff);
+            file[at as usize..end].copy_from_slice(bytes);
+            Ok(())
+        });
+        let round = match round {
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy && left > 0 => continue,
+            round => round.unwrap(),
+        };
+        assert!(!is_tracked || round.whole_bytes <= 3 * FILE_BYTES as u64, "{round:?}");
+        assert_eq!(scanner.tree().entries.len() - 1, witness.files.len());
+        for (at, entry) in scanner.tree().entries.iter().enumerate().skip(1) {
+            let (path, own) = (scanner.tree().path(at), copy.entry(entry.object).or_default());
+            let is_same = own[..entry.size as usize] == witness.files[&path];
+            assert!(is_same || left > 0 && entry.name.starts_with(b"async"), "{path:?} differs");
+        }
+        scanner.check_some().unwrap();
+        assert_eq!(scanner.missed(), None);
+    }
+    assert_eq!(witness.tracked > rounds / 2, is_tracked, "{} rounds had ranges", witness.tracked);
+    let taken = host.output("a").await;
+    let refused: Vec<_> =
+        WAYS.iter().filter(|way| !taken.lines().any(|one| one == **way)).collect();
+    println!("ways that {kind} refuses: {refused:?}");
+    assert!(!is_tracked || refused.iter().all(|way| ["clone", "async-uring"].contains(way)));
+}

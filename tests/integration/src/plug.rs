@@ -1,0 +1,300 @@
+//! A database under load whose host is lost, or whose volume is moved.
+//!
+//! Owns: the clients, the times of their transactions, and the comparison with what is left.
+//! Does not know: how data is copied.
+//! Invariant: each host has a client of its own all the time, so that two databases that take
+//! writes at once are both seen, also behind a cut link.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{JoinHandle, sleep};
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::postgres::{self, Client};
+use crate::{Host, LONG, Lab, cleanup, in_namespace, wait_for, wait_until};
+
+/// A way to lose the database's host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// Its daemon, shims and containers are killed.
+    Plug,
+    /// The same, after the holder's daemon was killed at a random instant and has come back.
+    PlugAfterHolder,
+    /// Its link is cut, and it runs on.
+    Cut,
+    /// Home and holder are killed, and both come back: nothing may be lost.
+    Both,
+}
+
+/// Accounts whose sum is zero, and a ledger with the number of each transaction.
+pub struct Bank<'a> {
+    lab: &'a Lab,
+    shared: Arc<Shared>,
+    clients: Vec<JoinHandle<Result<()>>>,
+    /// Transactions that earlier losses have taken.
+    lost: BTreeSet<usize>,
+}
+
+#[derive(Default)]
+struct Shared {
+    transactions: Mutex<Vec<Transaction>>,
+    is_over: AtomicBool,
+}
+
+/// Times are since 1970.
+#[derive(Clone, Debug)]
+struct Transaction {
+    host: String,
+    begun: Duration,
+    confirmed: Option<Duration>,
+}
+
+impl Host {
+    /// Cuts its link, and kills all that runs on it.
+    ///
+    /// # Errors
+    /// When it does not run.
+    pub fn pull_plug(&self) -> Result<()> {
+        self.cut()?;
+        self.kill()?;
+        cleanup::everything_below(self.folder());
+        Ok(())
+    }
+
+    /// A column of `volume ls --cluster`, for each volume of that name.
+    ///
+    /// # Errors
+    /// What the command printed.
+    pub fn volume_column(&self, name: &str, column: &str) -> Result<Vec<String>> {
+        let format = format!("{{{{.Name}}}}={{{{.{column}}}}}");
+        let lines = self.shoal(&["volume", "ls", "--cluster", "--format", &format])?.lines()?;
+        let own = |line: &String| Some(line.strip_prefix(name)?.strip_prefix('=')?.to_owned());
+        Ok(lines.iter().filter_map(own).collect())
+    }
+
+    /// The name of its kept volume, once it has one.
+    ///
+    /// # Errors
+    /// When it has none in time.
+    pub fn kept_volume(&self) -> Result<String> {
+        wait_for("a kept volume", LONG, || {
+            Ok(self.shoal(&["volume", "ls", "-q", "-f", "name=.kept-"])?.lines()?.pop())
+        })
+    }
+}
+
+impl<'a> Bank<'a> {
+    /// Starts the database with accounts of 1 kB each, and 100 transactions a second.
+    ///
+    /// # Errors
+    /// What went wrong.
+    pub fn open(lab: &'a Lab, accounts: usize, labels: &[&str]) -> Result<Self> {
+        postgres::create(lab, labels)?;
+        let (_, mut client) = postgres::find(lab.hosts().iter())?;
+        client.query(&format!(
+            "create extension amcheck; create table ledger (number int primary key); \
+             create table accounts as select id, 0 as balance, repeat(md5(id::text), 30) as note \
+             from generate_series(0, {accounts}) id; alter table accounts add primary key (id)"
+        ))?;
+        client.query("vacuum freeze analyze accounts")?;
+        client.query("checkpoint")?;
+        let shared = Arc::new(Shared::default());
+        let client = |host: &Host| {
+            let (shared, netns, name) = (Arc::clone(&shared), host.netns(), host.name().to_owned());
+            std::thread::spawn(move || in_namespace(&netns, move || shared.work(&name, accounts)))
+        };
+        Ok(Self {
+            lab,
+            clients: lab.hosts().iter().map(client).collect(),
+            shared,
+            lost: BTreeSet::new(),
+        })
+    }
+
+    /// The database's host.
+    ///
+    /// # Errors
+    /// When none answers in time.
+    pub fn home(&self) -> Result<&'a Host> {
+        Ok(postgres::find(self.lab.hosts().iter())?.0)
+    }
+
+    /// Waits for a copy that is younger than this call, and returns its holder.
+    ///
+    /// # Errors
+    /// When there is none in time.
+    pub fn holder(&self) -> Result<&'a Host> {
+        let since = now();
+        wait_for("a new copy", 5 * LONG, || {
+            let waited = (now() - since).as_secs();
+            let copy = self.lab.host(1).volume_column("data", "Copy")?.concat();
+            let (name, age) = copy.split_once(", ").context(copy.clone())?;
+            let age: u64 = age.trim_end_matches(" s old").parse().context(copy.clone())?;
+            Ok(self.lab.hosts().iter().find(|host| host.name() == name && age <= waited))
+        })
+    }
+
+    /// Moves the volume, checks that nothing is lost, and returns the time without an answer.
+    ///
+    /// # Errors
+    /// What went wrong.
+    pub fn move_to(&mut self, host: &Host) -> Result<Duration> {
+        let (home, since) = (self.home()?, now());
+        self.first_answer(home, since)?;
+        self.lab.host(1).shoal(&["volume", "move", "data", host.name()])?.ok()?;
+        let first = self.first_answer(host, since)?;
+        self.check(host, None)?;
+        first.checked_sub(self.last_answer(home)).context("two databases took writes")
+    }
+
+    /// Loses the database's host at a random instant, checks what is left, and brings the host back.
+    /// Returns the time up to the first answer.
+    ///
+    /// # Errors
+    /// What went wrong.
+    pub fn lose(&mut self, loss: Loss) -> Result<Duration> {
+        let (home, holder) = (self.home()?, self.holder()?);
+        let some_time = || sleep(Duration::from_millis(u64::from(now().subsec_micros()) % 4_000));
+        if loss == Loss::PlugAfterHolder {
+            some_time();
+            holder.kill().and_then(|()| holder.start())?;
+            self.holder()?;
+        }
+        some_time();
+        let since = now();
+        if loss == Loss::Cut {
+            home.cut()?
+        } else {
+            home.pull_plug()?
+        }
+        if loss == Loss::Both {
+            holder.pull_plug()?;
+            let dead = now();
+            [home, holder].iter().try_for_each(|host| host.mend().and_then(|()| host.start()))?;
+            let first = self.first_answer(home, dead)?;
+            return self.check(home, None).map(|()| first - since);
+        }
+        let first = self.first_answer(holder, since)?;
+        let is_there = |host: &&Host| host.name() != home.name();
+        let manager = self.lab.hosts().iter().find(is_there).context("no other host")?;
+        let words = manager.shoal(&["explain", "service", "db"])?.ok()?;
+        let named =
+            words.split("the copy of ").nth(1).and_then(|rest| rest.split_inclusive('Z').next());
+        let moment = named.and_then(base::time::parse_rfc3339_ns).context(words.clone())?;
+        self.check(holder, Some(Duration::from_nanos(moment))).context(words)?;
+        home.mend()?;
+        if loss != Loss::Cut {
+            home.start()?;
+        }
+        let kept = home.kept_volume()?;
+        ensure!(home.data_dir().join("volumes").join(&kept).join("_data/pg/PG_VERSION").exists());
+        home.shoal(&["volume", "rm", &kept])?.ok()?;
+        ensure!(self.last_answer(home) < first, "two databases took writes");
+        manager.wait_for_nodes(self.lab.hosts().len(), LONG)?;
+        Ok(first - since)
+    }
+
+    /// Restores a backup that was made under load, and checks it as a copy.
+    ///
+    /// # Errors
+    /// What went wrong.
+    pub fn back_up_and_restore(&mut self) -> Result<()> {
+        let (manager, home) = (self.lab.host(1), self.home()?);
+        manager.shoal(&["volume", "backup", "data"])?.ok()?;
+        let times =
+            manager.shoal(&["volume", "backups", "data", "--format", "{{.Time}}"])?.lines()?;
+        let moment = times.last().and_then(|time| base::time::parse_rfc3339_ns(time));
+        let moment = Duration::from_nanos(moment.context("no backup is listed")?);
+        self.first_answer(home, now())?;
+        self.shared.is_over.store(true, Ordering::Relaxed);
+        wait_until("the clients' end", LONG, || {
+            Ok(self.clients.iter().all(JoinHandle::is_finished))
+        })?;
+        self.shared.transactions().iter_mut().for_each(|one| one.host = "the old data".into());
+        manager.shoal(&["volume", "restore", "data"])?.ok()?;
+        self.check(home, Some(moment))
+    }
+
+    fn first_answer(&self, host: &Host, since: Duration) -> Result<Duration> {
+        wait_for(&format!("an answer on {}", host.name()), LONG, || {
+            let all = self.shared.transactions();
+            let own = all.iter().filter(|one| one.host == host.name() && one.begun > since);
+            Ok(own.filter_map(|one| one.confirmed).min())
+        })
+    }
+
+    fn last_answer(&self, host: &Host) -> Duration {
+        let all = self.shared.transactions();
+        let own = all.iter().filter(|one| one.host == host.name());
+        own.filter_map(|one| one.confirmed).max().unwrap_or_default()
+    }
+
+    /// Of what other hosts took, `host` must have all that was confirmed before `moment`, and
+    /// nothing that began after it.
+    fn check(&mut self, host: &Host, moment: Option<Duration>) -> Result<()> {
+        let all = self.shared.transactions().clone();
+        let (_, mut client) = postgres::find([host].into_iter())?;
+        let there: BTreeSet<i64> = client.query("select number from ledger")?.into_iter().collect();
+        ensure!(client.query("select sum(balance) from accounts")? == [0], "half a transaction");
+        client.query("select 1 from bt_index_check('accounts_pkey', true)")?;
+        for (number, one) in all.iter().enumerate() {
+            let moment = moment.filter(|_| one.host != host.name());
+            if there.contains(&i64::try_from(number)?) {
+                // The moment is named in whole milliseconds.
+                let is_later = moment.is_some_and(|at| one.begun.as_millis() > at.as_millis());
+                ensure!(!is_later && !self.lost.contains(&number), "{one:?} is there: {moment:?}");
+            } else if let Some(confirmed) = one.confirmed.filter(|_| self.lost.insert(number)) {
+                ensure!(moment.is_some_and(|at| confirmed >= at), "{one:?} is lost: {moment:?}");
+            }
+        }
+        ensure!(!there.is_empty(), "no transaction was made");
+        Ok(())
+    }
+}
+
+impl Drop for Bank<'_> {
+    fn drop(&mut self) {
+        // A client that waits for an answer ends with the lab's databases.
+        self.shared.is_over.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Shared {
+    fn transactions(&self) -> MutexGuard<'_, Vec<Transaction>> {
+        self.transactions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn work(&self, host: &str, accounts: usize) -> Result<()> {
+        let (mut connected, mut begun) = (None, now());
+        while !self.is_over.load(Ordering::Relaxed) {
+            sleep((begun + PERIOD).saturating_sub(now()));
+            let client = connected.take().or_else(|| Client::connect().ok());
+            begun = now();
+            let Some(mut client) = client else { continue };
+            let mut all = self.transactions();
+            let number = all.len();
+            all.push(Transaction { host: host.to_owned(), begun, confirmed: None });
+            drop(all);
+            let sql = format!(
+                "update accounts set balance = balance + 7 where id = {}; \
+                 update accounts set balance = balance - 7 where id = 0; \
+                 insert into ledger values ({number})",
+                number * 2_654_435_761 % accounts
+            );
+            if client.query(&sql).is_ok() {
+                self.transactions()[number].confirmed = Some(now());
+                connected = Some(client);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn now() -> Duration {
+    UNIX_EPOCH.elapsed().unwrap_or_default()
+}
+
+const PERIOD: Duration = Duration::from_millis(10);

@@ -1,0 +1,92 @@
+//! This machine's PostgreSQL as the service `db`, with its data in the volume `data`.
+//!
+//! Owns: the image around the machine's `/usr`, and a client for simple queries.
+//! Does not know: what is asked. Invariant: a client reaches the database of one host only.
+
+use std::fs;
+use std::io::{BufReader, Read, Write};
+use std::net::TcpStream;
+
+use anyhow::{Context, Result, bail};
+
+use crate::command::tool;
+use crate::{Host, LONG, Lab, in_namespace, wait_for};
+
+/// Has the programs of this machine when [`MACHINE_MOUNT`] is mounted.
+pub const MACHINE_IMAGE: &str = "shoal/machine:latest";
+pub const MACHINE_MOUNT: &str = "--mount=type=bind,source=/usr,target=/usr,readonly";
+
+/// Makes [`MACHINE_IMAGE`] on each host.
+///
+/// # Errors
+/// What went wrong.
+pub fn import_machine(lab: &Lab) -> Result<()> {
+    let script = "mkdir -p $0/etc $0/data && cd $0 && ln -s usr/bin usr/lib usr/lib64 . && \
+        echo postgres:x:70:70::/data:/bin/sh >etc/passwd && chown 70:70 data && tar -cf $0.tar .";
+    let root = lab.folder().join("machine").display().to_string();
+    tool("sh", &["-c", script, &root])?;
+    let import = ["image", "import", &format!("{root}.tar"), MACHINE_IMAGE];
+    lab.hosts().iter().try_for_each(|host| host.shoal(&import)?.ok().map(drop))
+}
+
+/// Creates the service; `labels` are the volume's.
+pub(crate) fn create(lab: &Lab, labels: &[&str]) -> Result<()> {
+    import_machine(lab)?;
+    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
+    let bin = versions.map(|one| one.path().join("bin")).find(|bin| bin.join("initdb").exists());
+    let script = format!(
+        "cd {}; [ -d /data/pg ] || ./initdb -N -A trust /data/pg; \
+         exec ./postgres -D /data/pg -k '' -h 127.0.0.1",
+        bin.context("PostgreSQL is needed: run tests/integration/servers")?.display()
+    );
+    let mut mount = "--mount=source=data,target=/data".to_owned();
+    mount.extend(labels.iter().flat_map(|label| [",volume-label=", label]));
+    let words = "service create -d --name db --network host --user 70:70 --stop-signal SIGINT \
+        --no-resolve-image";
+    let rest = [&mount, MACHINE_MOUNT, MACHINE_IMAGE, "/bin/sh", "-c", &script];
+    lab.host(1).shoal(&words.split(' ').chain(rest).collect::<Vec<_>>())?.ok().map(drop)
+}
+
+/// The host whose database answers, and a connection to it.
+pub(crate) fn find<'a>(
+    hosts: impl Iterator<Item = &'a Host> + Clone,
+) -> Result<(&'a Host, Client)> {
+    let answers = |host: &'a Host| Some((host, in_namespace(&host.netns(), Client::connect).ok()?));
+    wait_for("the database", LONG, || Ok(hosts.clone().find_map(answers)))
+}
+
+pub(crate) struct Client(BufReader<TcpStream>);
+
+impl Client {
+    /// In the network namespace of the calling thread.
+    pub(crate) fn connect() -> Result<Self> {
+        let stream = TcpStream::connect("127.0.0.1:5432")?;
+        stream.set_read_timeout(Some(5 * LONG))?;
+        let mut client = Self(BufReader::new(stream));
+        client.ask(b"", b"\0\x03\0\0user\0postgres\0")?;
+        Ok(client)
+    }
+
+    /// Runs statements as one transaction, and returns rows that are one number each.
+    pub(crate) fn query(&mut self, sql: &str) -> Result<Vec<i64>> {
+        self.ask(b"Q", sql.as_bytes())
+    }
+
+    fn ask(&mut self, kind: &[u8], text: &[u8]) -> Result<Vec<i64>> {
+        let length = u32::try_from(text.len() + 5)?.to_be_bytes();
+        self.0.get_mut().write_all(&[kind, &length, text, b"\0"].concat())?;
+        let (mut rows, mut head) = (Vec::new(), [0; 5]);
+        loop {
+            self.0.read_exact(&mut head)?;
+            let [kind, length @ ..] = head;
+            let mut body = vec![0; u32::from_be_bytes(length) as usize - 4];
+            self.0.read_exact(&mut body)?;
+            match kind {
+                b'D' => rows.push(str::from_utf8(&body[6..])?.parse()?),
+                b'E' => bail!("{}", String::from_utf8_lossy(&body).replace('\0', " ")),
+                b'Z' => return Ok(rows),
+                _ => {}
+            }
+        }
+    }
+}

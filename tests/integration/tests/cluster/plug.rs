@@ -1,0 +1,28 @@
+//! PostgreSQL under load loses its host, moves, and is restored.
+//!
+//! `SHOAL_ROUNDS=50` loses the host that often, in each of the ways in turn.
+
+use integration::{Bank, Loss, joined};
+
+#[test]
+fn a_database_survives_the_plug() {
+    let lab = joined(3, 0).unwrap();
+    let mut bank = Bank::open(&lab, 5_000, &["shoal.copies=1", "shoal.max-loss=15s"]).unwrap();
+    let rounds = std::env::var("SHOAL_ROUNDS").map_or(1, |text| text.parse().unwrap());
+    let losses = [Loss::Plug, Loss::Cut, Loss::PlugAfterHolder, Loss::Both];
+    for loss in losses.into_iter().cycle().take(rounds) {
+        let took = bank.lose(loss).unwrap_or_else(|error| panic!("{loss:?}: {error:#}"));
+        println!("{loss:?}: first answer after {took:.1?}");
+    }
+}
+
+#[test]
+fn a_database_moves_and_is_restored_under_load() {
+    let lab = joined(1, 1).unwrap();
+    let target = format!("shoal.backup={}/backups", lab.folder().display());
+    let mut bank = Bank::open(&lab, 5_000, &[&target, "shoal.backup-schedule=0 0 29 2 *"]).unwrap();
+    let home = bank.home().unwrap();
+    let other = lab.hosts().iter().find(|host| host.name() != home.name()).unwrap();
+    println!("no answer for {:.2?}", bank.move_to(other).unwrap());
+    bank.back_up_and_restore().unwrap();
+}

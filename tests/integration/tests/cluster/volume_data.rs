@@ -1,0 +1,184 @@
+//! The data of volumes: it goes with its task, and nothing replaces it without keeping it.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use integration::{
+    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, joined, wait_until,
+};
+
+/// Notes each start and each orderly stop in the volume.
+const PROGRAM: &str =
+    "trap 'echo stop >>/data/log; exit' TERM; echo start >>/data/log; sleep 999 & wait";
+
+fn ok(host: &Host, line: &str) -> String {
+    host.shoal(&line.split(' ').collect::<Vec<_>>()).unwrap().ok().unwrap()
+}
+
+fn refused(host: &Host, line: &str, words: &str) {
+    let error = host.shoal(&line.split(' ').collect::<Vec<_>>()).unwrap().failure().unwrap();
+    assert!(error.contains(words), "{line}: {error}");
+}
+
+fn file(host: &Host, volume: &str, name: &str) -> PathBuf {
+    host.data_dir().join("volumes").join(volume).join("_data").join(name)
+}
+
+fn read(host: &Host, volume: &str, name: &str) -> String {
+    fs::read_to_string(file(host, volume, name)).unwrap()
+}
+
+fn wait_for_starts(host: &Host, count: usize) {
+    wait_until(&format!("start {count} on {}", host.name()), LONG, || {
+        let log = fs::read_to_string(file(host, "data", "log"))?;
+        anyhow::ensure!(log == vec!["start\n"; count].join("stop\n"), "{log:?}");
+        Ok(true)
+    })
+    .unwrap();
+}
+
+/// Starts the service `app` where its volume `data` is made.
+fn create(lab: &Lab, home: &Host, labels: &[&str]) {
+    import_machine(lab).unwrap();
+    ok(home, "volume create data");
+    wait_until("the volume", LONG, || {
+        Ok(lab.host(1).volume_column("data", "Node")? == [home.name()])
+    })
+    .unwrap();
+    let mount = [&["--mount=source=data,target=/data"], labels].concat().join(",volume-label=");
+    let words = "service create -d --name app --no-resolve-image".split(' ');
+    let rest = [&mount, MACHINE_MOUNT, MACHINE_IMAGE, "/bin/sh", "-c", PROGRAM];
+    lab.host(1).shoal(&words.chain(rest).collect::<Vec<_>>()).unwrap().ok().unwrap();
+    wait_for_starts(home, 1);
+}
+
+#[test]
+fn data_goes_along_with_a_move_and_a_drain() {
+    let lab = joined(1, 2).unwrap();
+    let [manager, first, second] = [1, 2, 3].map(|number| lab.host(number));
+    create(&lab, first, &[]);
+    ok(manager, "service update -d --force app");
+    wait_for_starts(first, 2);
+
+    ok(first, &format!("create --name mine -v data:/data {MACHINE_IMAGE} true"));
+    refused(manager, "volume move data h3", "container mine");
+    ok(first, "rm mine");
+    ok(second, "volume create data");
+    fs::write(file(second, "data", "log"), "another's").unwrap();
+    wait_until("the move", LONG, || {
+        manager.shoal(&["volume", "move", "data", "h3"])?.ok().map(|_| true)
+    })
+    .unwrap();
+    wait_for_starts(second, 3);
+    let kept = second.kept_volume().unwrap();
+    ok(second, "volume prune --all --force");
+    assert_eq!(read(second, &kept, "log"), "another's");
+    wait_until("the old folder to go", LONG, || Ok(ok(first, "volume ls -q").is_empty())).unwrap();
+
+    ok(manager, "node update --availability pause h2");
+    ok(manager, "node update --availability drain h3");
+    wait_for_starts(manager, 4);
+    wait_until("the line of info", LONG, || {
+        Ok(ok(manager, "info").contains("Volumes: 1, 1 more kept, without copy and backup: data"))
+    })
+    .unwrap();
+}
+
+#[test]
+fn an_empty_home_does_not_wipe_out_the_copy() {
+    let lab = joined(1, 1).unwrap();
+    let (holder, home) = (lab.host(1), lab.host(2));
+    ok(home, "volume create data");
+    fs::write(file(home, "data", "precious"), "all there").unwrap();
+    create(&lab, home, &["shoal.copies=1"]);
+    wait_until("a copy", LONG, || {
+        Ok(holder.volume_column("data", "Copy")?.concat().ends_with("old"))
+    })
+    .unwrap();
+    // Both, so that there is no failover however long this takes.
+    holder.kill().unwrap();
+    home.pull_plug().unwrap();
+    fs::remove_dir_all(home.data_dir().join("volumes")).unwrap();
+    home.mend().and_then(|()| home.start()).and_then(|()| holder.start()).unwrap();
+    let kept = holder.kept_volume().unwrap();
+    wait_until("its report", LONG, || Ok(holder.volume_column(&kept, "Node")? == ["h1"])).unwrap();
+    ok(holder, &format!("volume use {kept}"));
+    assert_eq!(read(holder, "data", "precious"), "all there");
+}
+
+/// Starts SeaweedFS in the host's namespace, with the bucket `vault`; it ends with the lab.
+fn serve_s3(lab: &Lab, host: &Host) -> bool {
+    let weed =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/clients/seaweedfs/bin/weed");
+    if !weed.exists() {
+        println!("S3: skipped, a folder instead: tests/integration/servers gets SeaweedFS");
+        return false;
+    }
+    let dir = lab.folder().join("s3");
+    fs::create_dir(&dir).unwrap();
+    let mut command = Command::new("nsenter");
+    command.arg(format!("--net={}", host.netns().display())).arg("env").args(KEY).arg(weed);
+    command.args("server -s3 -ip=127.0.0.1 -master.telemetry=false -master.peers=none".split(' '));
+    command.args(["-master.volumeSizeLimitMB=64", "-volume.max=32", "-dir"]).arg(&dir);
+    command.args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]).current_dir(&dir);
+    let mut server = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    std::thread::spawn(move || server.wait());
+    let make = "-sf --noproxy * --aws-sigv4 aws:amz:us-east-1:s3 -u someone:secret-word -X PUT \
+        -H x-amz-content-sha256:UNSIGNED-PAYLOAD http://127.0.0.1:8333/vault";
+    let make: Vec<&str> = make.split(' ').collect();
+    wait_until("the bucket", LONG, || host.inside("curl", &make)?.ok().map(|_| true)).unwrap();
+    let secret = lab.folder().join("key");
+    fs::write(&secret, KEY.join("\n") + "\nAWS_ENDPOINT_URL=http://127.0.0.1:8333").unwrap();
+    ok(lab.host(1), &format!("secret create key {}", secret.display()));
+    true
+}
+
+const KEY: [&str; 2] = ["AWS_ACCESS_KEY_ID=someone", "AWS_SECRET_ACCESS_KEY=secret-word"];
+
+#[test]
+fn backups_in_s3_are_restored_by_shoal_and_by_restic() {
+    let lab = joined(1, 1).unwrap();
+    let (manager, home) = (lab.host(1), lab.host(2));
+    let folder = format!("shoal.backup={}/backups", lab.folder().display());
+    let (mut labels, repository) = match serve_s3(&lab, home) {
+        true => (
+            vec!["shoal.backup=s3://vault/app", "shoal.backup-secret=key"],
+            "s3:http://127.0.0.1:8333/vault/app",
+        ),
+        false => (vec![&*folder], folder.trim_start_matches("shoal.backup=")),
+    };
+    labels.extend([
+        "shoal.backup-before=cp /data/note /data/dump",
+        "shoal.backup-schedule=0 0 29 2 *",
+    ]);
+    create(&lab, home, &labels);
+    refused(manager, "volume backup data", "shoal.backup-before: exit code 1: cp: ");
+    assert_eq!(ok(manager, "volume backups -q").trim(), "data");
+    for note in ["one", "two"] {
+        fs::write(file(home, "data", "note"), note).unwrap();
+        ok(manager, "volume backup data");
+    }
+    assert_eq!(ok(manager, "volume backups -q"), "");
+    fs::write(file(home, "data", "note"), "three").unwrap();
+
+    let times = ok(manager, "volume backups data --format {{.Time}}");
+    ok(manager, &format!("volume restore data --as first --at {}", times.lines().next().unwrap()));
+    assert_eq!(read(home, "first", "dump"), "one");
+    refused(manager, "volume restore data --as first", "exists");
+    refused(manager, "volume restore data --as other --at 48h", "the oldest backup is");
+    wait_for_starts(home, 1);
+    ok(manager, "volume restore data");
+    assert_eq!(read(home, "data", "note"), "two");
+    ok(manager, &format!("volume use {}", home.kept_volume().unwrap()));
+    assert_eq!(read(home, "data", "note"), "three");
+    assert_eq!(read(home, &home.kept_volume().unwrap(), "note"), "two");
+    wait_for_starts(home, 2);
+
+    let password = format!("RESTIC_PASSWORD={}", ok(manager, "volume backups --key").trim());
+    let restic = [KEY[0], KEY[1], &password, "restic", "--no-cache", "-r", repository];
+    let restic =
+        |args: &[&str]| home.inside("env", &[&restic, args].concat()).unwrap().ok().unwrap();
+    restic(&["check", "--read-data"]);
+    assert_eq!(restic(&["dump", "latest", "/data/dump"]), "two");
+}
