@@ -81,9 +81,14 @@ impl Scanner {
         if due.once > PAUSE_BYTES && due.once < before.once / 4 * 3 {
             pass.thaw()?;
         }
-        let is_whole =
-            self.read_due(&root, &mut |id, offset, bytes| pass.take(id, offset, bytes))?;
-        Ok(pass.thaw()? && is_whole)
+        let read = self.read_due(&root, &mut |id, offset, bytes| pass.take(id, offset, bytes));
+        match read.and_then(|is_whole| Ok(pass.thaw()? && is_whole)) {
+            // Blocks have been lost on their way, so the caller must not simply go on.
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
+                Err(io::Error::other(error))
+            }
+            result => result,
+        }
     }
 }
 

@@ -55,7 +55,7 @@ impl Pair {
         Self { dir, sender: Sender::new(home.clone()), home, writers }
     }
 
-    fn change(&mut self, (kind, name, at, length): (u8, usize, u64, u64)) -> io::Result<()> {
+    fn change(&mut self, (kind, name, at, length): Change) -> io::Result<()> {
         let path = |n: usize| self.home.join(["a", "b", "dir/c", "dir/d"][n % 4]);
         let (path, other) = (path(name), path(at as usize));
         let file = || File::options().write(true).create(true).truncate(false).open(&path);
@@ -134,7 +134,10 @@ fn described(path: &Path) -> Vec<String> {
     lines
 }
 
-fn rounds() -> impl Strategy<Value = Vec<(Vec<(u8, usize, u64, u64)>, Fault)>> {
+/// Kind, file, offset and length.
+type Change = (u8, usize, u64, u64);
+
+fn rounds() -> impl Strategy<Value = Vec<(Vec<Change>, Fault)>> {
     let size = || prop_oneof![0..50_000u64, (0..5u64).prop_map(|blocks| blocks * BLOCK_BYTES)];
     let faults = prop::sample::select(vec![
         Fault::None,
@@ -209,6 +212,15 @@ fn a_write_that_nobody_told_of_is_found() {
     assert_eq!(pair.sender.scanner.missed(), Some(&"a".into()));
     assert_eq!(pair.opened(), described(&pair.home));
     assert!(pair.sender.has_sent_all(&|| Ok(())).unwrap());
+}
+
+#[test]
+fn a_round_that_lost_blocks_does_not_ask_for_another_try() {
+    let mut pair = Pair::new(false);
+    pair.change((1, 0, 0, 1)).unwrap();
+    let busy = io::ErrorKind::ResourceBusy;
+    let round = pair.sender.scanner.round(&mut NoWriters, &mut |_, _, _| Err(busy.into()));
+    assert_ne!(round.unwrap_err().kind(), busy);
 }
 
 #[test]

@@ -106,6 +106,8 @@ fn decide_role(me: NodeId, volume: &Volume, found: Option<&Found>) -> Role {
         _ if is_opening || is_current => Role::Wait,
         _ if folder.is_some() => Role::Retire,
         _ if volume.holder == Some(me) => Role::Holder,
+        // The copy here is the only one until the next holder has its own.
+        _ if volume.is_leased() && !volume.holder_is_whole => Role::Wait,
         _ if found.is_some() => Role::DropCopy,
         _ => Role::Wait,
     }
@@ -180,8 +182,11 @@ impl Duty {
             io::ErrorKind::ResourceBusy | io::ErrorKind::WouldBlock => {
                 (self.slot.status().remark.replace(error.to_string()), 1)
             }
-            // A try has the containers stand still for seconds.
             io::ErrorKind::Unsupported => {
+                (self.slot.status().problem.replace(error.to_string()), 60)
+            }
+            // The try has had the containers stand still for ten seconds.
+            io::ErrorKind::TimedOut => {
                 (self.slot.status().problem.replace(error.to_string()), 1_000)
             }
             _ => (self.slot.status().problem.replace(error.to_string()), 5),
@@ -213,8 +218,10 @@ mod tests {
 
     #[test]
     fn data_is_touched_only_for_an_order_that_knows_of_it() {
-        let [me, other] = [1, 2].map(|number| NodeId(base::Id::from_u128(number)));
-        let new = Volume::new(VolumeId(me.0), "data".into(), base::Timestamp(0));
+        let [me, other, third] =
+            [1, 2, 3].map(|number| NodeId(base::Id::from_u128(number).unwrap()));
+        let mut new = Volume::new(VolumeId(me.0), "data".into(), base::Timestamp(0));
+        new.labels.insert("shoal.copies".into(), "1".into());
         for (home, holder, phase, found, role) in [
             (Some(me), None, Opening, Some((1, Whole)), Role::Open),
             (Some(me), None, Opening, Some((2, Folder)), Role::Home),
@@ -225,6 +232,7 @@ mod tests {
             (Some(other), Some(me), Open, Some((3, Whole)), Role::Wait),
             (Some(other), Some(me), Open, None, Role::Holder),
             (Some(other), None, Open, Some((2, Whole)), Role::DropCopy),
+            (Some(other), Some(third), Open, Some((2, Whole)), Role::Wait),
             (None, None, Open, Some((1, Whole)), Role::Wait),
         ] {
             let volume = Volume { generation: 2, home, holder, phase, ..new.clone() };

@@ -178,12 +178,13 @@ impl Writers for VolumeWriters {
     }
 
     fn proceed(&mut self) -> io::Result<()> {
-        if self.holds.is_empty() || self.prolonged.elapsed() < HOLD / 4 {
+        // After a longer silence the shims have thawed, and will say so.
+        if self.holds.is_empty() || !(HOLD / 4..HOLD).contains(&self.prolonged.elapsed()) {
             return Ok(());
         }
         if self.began.elapsed() > PAUSE_MAX {
             let problem = format!("its containers would stand still for more than {PAUSE_MAX:?}");
-            return Err(io::Error::new(io::ErrorKind::Unsupported, problem));
+            return Err(io::Error::new(io::ErrorKind::TimedOut, problem));
         }
         self.prolonged = Instant::now();
         let request = Request::KeepFrozen { until_ms: hold_end() };
