@@ -81,6 +81,16 @@ struct Usage {
     containers: Vec<ContainerSummary>,
     /// Disk usage of all images; `None` from an older daemon, which does not report it.
     image_usage: Option<ImageUsage>,
+    build_cache_usage: CacheUsage,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct CacheUsage {
+    total_count: u64,
+    active_count: u64,
+    total_size: u64,
+    reclaimable: u64,
 }
 
 /// With each layer counted once.
@@ -94,7 +104,14 @@ struct ImageUsage {
 pub(super) async fn df(daemon: &mut Daemon, args: &Df) -> Result<(), CliError> {
     let usage: Usage = daemon.get("/system/df").await?;
     let format = ListFormat { format: args.format.clone(), quiet: false };
-    SPACE.print(&format, &[images(&usage)], &mut std::io::stdout().lock())
+    let (mut rows, cache) = (vec![images(&usage)], &usage.build_cache_usage);
+    if cache.total_count > 0 {
+        rows.push(row_of(json!({
+            "Type": "Build Cache", "TotalCount": cache.total_count, "Active": cache.active_count,
+            "Size": human::size(cache.total_size), "Reclaimable": human::size(cache.reclaimable),
+        })));
+    }
+    SPACE.print(&format, &rows, &mut std::io::stdout().lock())
 }
 
 fn images(usage: &Usage) -> Row {
@@ -134,7 +151,7 @@ pub(super) async fn prune(daemon: &mut Daemon, args: &SystemPrune) -> Result<(),
     let volumes = if args.volumes { " and anonymous volumes" } else { "" };
     let warning = format!(
         "WARNING! This will remove all stopped containers, all networks{volumes} that no service \
-         or container uses, and all images {images}."
+         or container uses, all images {images}, and unused build cache."
     );
     if !args.common.force && !confirmed(&warning)? {
         return Ok(());
@@ -149,7 +166,10 @@ pub(super) async fn prune(daemon: &mut Daemon, args: &SystemPrune) -> Result<(),
     if args.volumes {
         reclaimed += volume::remove_unused(daemon, &wanted).await?;
     }
+    let cache = wanted.of(&format!("/build/prune?all={}", args.common.all));
     reclaimed += image::remove_unused(daemon, args.common.all, wanted).await?;
+    let pruned: serde_json::Value = daemon.post(&cache, &()).await?;
+    reclaimed += pruned["SpaceReclaimed"].as_u64().unwrap_or(0);
     print_line(format!("Total reclaimed space: {}", human::size(reclaimed)))
 }
 
@@ -164,7 +184,7 @@ mod tests {
         let usage = Usage {
             images: vec![image("a", 3_000), image("b", 1_000)],
             containers: vec![container],
-            image_usage: None,
+            ..Usage::default()
         };
         let row = images(&usage);
         assert_eq!((&row["Active"], &row["Size"]), (&json!(1), &json!("4kB")));
