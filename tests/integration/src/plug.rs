@@ -150,7 +150,7 @@ impl<'a> Bank<'a> {
         first.checked_sub(self.last_answer(home)).context("two databases took writes")
     }
 
-    /// Loses the database's host at a random instant, checks what is left, and brings the host back.
+    /// Loses the database's host at a random instant, checks what is left, and brings it back.
     /// Returns the time up to the first answer.
     ///
     /// # Errors

@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use base::Timestamp;
 use types::volume_policy::BackupKeep;
 
-/// Indexes of those to keep, of times in milliseconds with the oldest first. Only hours, days and so
-/// on that have a backup count.
+/// Indexes of those to keep, of times in milliseconds with the oldest first. Only hours, days and
+/// so on that have a backup count.
 pub(crate) fn decide_kept(times: &[u64], keep: BackupKeep) -> BTreeSet<usize> {
     let recent = times.last().map_or(0, |last| last.saturating_sub(DAY));
     let mut kept: BTreeSet<usize> = (0..times.len()).filter(|at| times[*at] >= recent).collect();

@@ -151,7 +151,9 @@ fn rounds() -> impl Strategy<Value = Vec<(Vec<Change>, Fault)>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(1), ..Default::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 64, rng_seed: RngSeed::Fixed(1), ..Default::default()
+    })]
 
     #[test]
     fn a_copy_is_its_last_committed_round(rounds in rounds(), is_tracked: bool) {

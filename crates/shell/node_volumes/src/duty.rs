@@ -2,8 +2,8 @@
 //!
 //! Owns: which duty follows from the order and the disk, and when it is over.
 //! Does not know: how a duty is done.
-//! Invariant: one duty at a time: the next begins when the last has let go of the disk. Data without
-//! an order, or of a later generation than the order's, is left alone.
+//! Invariant: one duty at a time: the next begins when the last has let go of the disk. Data
+//! without an order, or of a later generation than the order's, is left alone.
 
 use std::io;
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 //!
 //! Owns: a loop for each volume, which brings the disk to what the volume's record says.
 //! Does not know: managers, or how streams reach other nodes.
-//! Invariant: a volume's folder is deleted only after a move, when every byte of it has been compared
-//! with what the new home confirmed. In all other cases it is renamed and kept.
+//! Invariant: a volume's folder is deleted only after a move, when every byte of it has been
+//! compared with what the new home confirmed. In all other cases it is renamed and kept.
 
 mod duty;
 mod handover;

@@ -1,6 +1,6 @@
 //! PostgreSQL with a copied volume: the cost of rounds, a move, a backup, and the loss of its host.
 //!
-//! Owns: the sizes, and what is timed. Does not know: how the data is checked; the tests' bank does it.
+//! Owns: the sizes, and what is timed. Does not know: how the data is checked.
 //! Invariant: a time counts only if no transaction is missing that Shoal says is there.
 
 use std::time::{Duration, Instant};

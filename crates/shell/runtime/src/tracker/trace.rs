@@ -2,8 +2,8 @@
 //!
 //! Owns: the instance, and the pages of its ring buffer, as `events/header_page` and
 //! `events/header_event` of tracefs describe them. Does not know: what events mean.
-//! Invariant: the host's own tracing is not touched, and tracefs is mounted nowhere. When the daemon
-//! is killed the kernel stops the instance and frees its buffer.
+//! Invariant: the host's own tracing is not touched, and tracefs is mounted nowhere. When the
+//! daemon is killed the kernel stops the instance and frees its buffer.
 
 use std::fs::{self, File};
 use std::io::{self, Read};

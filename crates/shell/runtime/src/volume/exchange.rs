@@ -107,7 +107,7 @@ impl ContainerRuntime {
         self.inner.events.tell(|| RuntimeEvent::VolumeRemoved(name.to_owned()));
         let record = Volume { format: FORMAT, ..volume.into_kept(&kept, reason) };
         if let Err(error) = files::write_record(&self.place(&kept)?.join(RECORD), &record) {
-            tracing::warn!(volume = kept, %error, "the reason why a volume is kept is not recorded");
+            tracing::warn!(volume = kept, %error, "the reason for keeping it is not recorded");
         }
         Ok(Some(kept))
     }

@@ -154,7 +154,8 @@ async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Resu
             ["TimeMs", "SizeBytes", "AddedBytes"].map(|name| one[name].as_u64().unwrap_or(0));
         row_of(json!({
             "ID": format!("{:.8}", one["ID"].as_str().unwrap_or_default()),
-            "Time": Timestamp(time).to_string(), "Size": human::size(size), "Added": human::size(added),
+            "Time": Timestamp(time).to_string(),
+            "Size": human::size(size), "Added": human::size(added),
         }))
     };
     BACKUPS.print(format, &all.iter().map(row).collect::<Vec<_>>(), &mut io::stdout().lock())
