@@ -23,6 +23,9 @@ pub enum Loss {
     Plug,
     /// The same, after the holder's daemon was killed at a random instant and has come back.
     PlugAfterHolder,
+    /// The holder's daemon restarts after the plug, and knows the copy's age no more: the task
+    /// waits until the loss is accepted.
+    PlugBeforeHolder,
     /// Its link is cut, and it runs on.
     Cut,
     /// Home and holder are killed, and both come back: nothing may be lost.
@@ -177,9 +180,17 @@ impl<'a> Bank<'a> {
             let first = self.first_answer(home, dead)?;
             return self.check(home, None).map(|()| first - since);
         }
-        let first = self.first_answer(holder, since)?;
         let is_there = |host: &&Host| host.name() != home.name();
         let manager = self.lab.hosts().iter().find(is_there).context("no other host")?;
+        if loss == Loss::PlugBeforeHolder {
+            holder.kill().and_then(|()| holder.start())?;
+            wait_until("the reason of the wait", LONG, || {
+                Ok(manager.shoal(&["explain", "service", "db"])?.ok()?.contains("is not known"))
+            })?;
+            ensure!(self.last_answer(holder) < since, "it was started unasked");
+            manager.shoal(&["volume", "start", "data", "--accept-loss"])?.ok()?;
+        }
+        let first = self.first_answer(holder, since)?;
         let words = manager.shoal(&["explain", "service", "db"])?.ok()?;
         let named =
             words.split("the copy of ").nth(1).and_then(|rest| rest.split_inclusive('Z').next());

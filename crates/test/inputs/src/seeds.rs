@@ -29,7 +29,10 @@ const CLUSTER: &str = "node a ready
      task web.3 pending";
 
 /// As docker's command sends them.
-const API_BODIES: [&str; 3] = [
+const API_BODIES: [&str; 4] = [
+    r#"{"TaskTemplate":{"ContainerSpec":{"Mounts":[{"Type":"volume","Source":"d-{{.Task.Slot}}",
+    "VolumeOptions":{"Labels":{"shoal.copies":"1","shoal.max-loss":"9s","shoal.backup":"/b",
+    "shoal.backup-keep":"7d 4w","shoal.backup-schedule":"@daily"}}}]}}}"#,
     r#"{"Name":"web","Labels":null,"TaskTemplate":{"ContainerSpec":{"Image":"nginx:1",
     "Env":["A=b"],"StopGracePeriod":1000,"DNSConfig":{}},"Resources":{"Limits":{"NanoCPUs":5}},
     "RestartPolicy":{"Condition":"any","Delay":5000000000},"Placement":{"Preferences":
@@ -69,6 +72,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "proposal" => vec![proposal()],
         "snapshot" => vec![snapshot()],
         "shim_frames" => vec![shim_frames()],
+        "cluster_file" => Vec::from_iter(cluster_file()),
         "copy_frame" => vec![copy_frame()],
         "backup_documents" => texts(&BACKUP_DOCUMENTS),
         "netd_frames" | "netd_journal" => netd::fuzzing::seeds(&network_map()),
@@ -107,13 +111,7 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
             "prefer node.labels.kernel>=6.6 || service!=db",
         ]),
         "schedule" => texts(&["*/5 1-3,7 * jan mon-fri\nEurope/Berlin", "@daily", "0 2 29 2 ?"]),
-        "cdi_file" => texts(&[
-            "cdiVersion: 0.6.0\nkind: a.com/gpu\ndevices:\n- name: \"0\"\n  containerEdits:\n    \
-             deviceNodes:\n    - path: /dev/x\n      permissions: rw\n    env: [A=B]\n",
-            r#"{"cdiVersion": "0.5.0", "kind": "a/b", "devices": [{"name": "all", "containerEdits":
-                {"mounts": [{"hostPath": "/a", "containerPath": "/b"}], "hooks":
-                [{"hookName": "createContainer", "path": "/bin/x"}]}}]}"#,
-        ]),
+        "cdi_file" => texts(&CDI_FILES),
         "join_token" => texts(&["SWMTKN-1-\
             3pu6hszjas19xyp7ghgosyx9k8atbfcr8p2is99znpy26u2lkl-1awxwuwd3z9j1z3puu7rcgdbx"]),
         "network_check" => vec![network_check()],
@@ -246,10 +244,23 @@ fn network_check() -> Vec<u8> {
     })
 }
 
+const CDI_FILES: [&str; 2] = [
+    "cdiVersion: 0.6.0\nkind: a.com/gpu\ndevices:\n- name: \"0\"\n  containerEdits:\n    \
+     deviceNodes:\n    - path: /dev/x\n      permissions: rw\n    env: [A=B]\n",
+    r#"{"cdiVersion": "0.5.0", "kind": "a/b", "devices": [{"name": "all", "containerEdits":
+        {"mounts": [{"hostPath": "/a", "containerPath": "/b"}], "hooks":
+        [{"hookName": "createContainer", "path": "/bin/x"}]}}]}"#,
+];
+
 const BACKUP_DOCUMENTS: [&str; 2] = [
     r#"{"nodes":[{"name":"a\\xff\\u00e9\\n","type":"file","mtime":"2026-01-02T03:04:05.6Z"}]}"#,
     "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY='b'\nAWS_ENDPOINT_URL=http://127.0.0.1:1",
 ];
+
+fn cluster_file() -> Option<Vec<u8>> {
+    let key = pki::DataKey::from_bytes([7; 32]);
+    store::export::export(&fixture(CLUSTER).view, &key, base::Timestamp(1))
+}
 
 fn copy_frame() -> Vec<u8> {
     let dir =

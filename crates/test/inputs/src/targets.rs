@@ -25,7 +25,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 32] = [
+pub const TARGETS: [Target; 33] = [
     Target { name: "api_body", run: api_body },
     Target { name: "compose_file", run: compose_file },
     Target { name: "container_request", run: container_request },
@@ -37,6 +37,7 @@ pub const TARGETS: [Target; 32] = [
     Target { name: "proposal", run: proposal },
     Target { name: "snapshot", run: snapshot },
     Target { name: "shim_frames", run: shim_frames },
+    Target { name: "cluster_file", run: cluster_file },
     Target { name: "copy_frame", run: copy_frame },
     Target { name: "backup_documents", run: backup_documents },
     Target { name: "netd_frames", run: netd::fuzzing::frames },
@@ -72,6 +73,7 @@ pub fn target(name: &str) -> Target {
 /// Whatever is read is written so that it reads as the same.
 fn api_body(bytes: &[u8]) {
     if let Ok(spec) = engine::read::<ServiceSpec>(bytes) {
+        drop(spec.check_volumes(types::limits::FORMAT_LEVEL));
         let written = serde_json::to_vec(&spec).expect("a spec is written");
         let read: ServiceSpec = engine::read(&written).expect("what was written is read");
         assert_eq!(serde_json::to_vec(&read).expect("and again"), written);
@@ -180,6 +182,10 @@ fn network_check(bytes: &[u8]) {
     let verdicts = dispatch::judge_paths(&view, &network, &answers);
     let most = nodes.len() * (limits::CHECK_TEXTS_MAX + limits::CHECK_TEXTS_MAX + nodes.len());
     assert!(verdicts.len() <= most);
+}
+
+fn cluster_file(bytes: &[u8]) {
+    drop(store::export::import(bytes.to_vec(), &pki::DataKey::from_bytes([7; 32])));
 }
 
 fn copy_frame(bytes: &[u8]) {

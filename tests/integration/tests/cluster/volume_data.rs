@@ -107,6 +107,30 @@ fn an_empty_home_does_not_wipe_out_the_copy() {
     assert_eq!(read(holder, "data", "precious"), "all there");
 }
 
+#[test]
+fn a_full_holder_says_so_and_catches_up_later() {
+    let lab = joined(1, 1).unwrap();
+    let (home, holder) = (lab.host(1), lab.host(2));
+    let disk = holder.data_dir().join("volumes").display().to_string();
+    holder.inside("mount", &["-t", "tmpfs", "-o", "size=8m", "none", &disk]).unwrap().ok().unwrap();
+    create(&lab, home, &["shoal.copies=1", "shoal.max-loss=3s"]);
+    let wait_for = |column, words, is_said| {
+        let says = || Ok(home.volume_column("data", column)?.concat().contains(words) == is_said);
+        wait_until(words, LONG, says).unwrap();
+    };
+    wait_for("Copy", "old", true);
+    fs::write(file(home, "data", "large"), "x".repeat(9 << 20)).unwrap();
+    wait_for("Status", "No space left", true);
+    refused(home, "volume move data h2", "No space left");
+    wait_for_starts(home, 1);
+    let large = fs::File::options().write(true).open(file(home, "data", "large"));
+    large.unwrap().set_len(1 << 20).unwrap();
+    wait_for("Status", "No space left", false);
+    ok(home, "volume move data h2");
+    wait_for_starts(holder, 2);
+    assert!(read(holder, "data", "large") == "x".repeat(1 << 20));
+}
+
 /// Starts SeaweedFS in the host's namespace, with the bucket `vault`; it ends with the lab.
 fn serve_s3(lab: &Lab, host: &Host) -> bool {
     let weed =
