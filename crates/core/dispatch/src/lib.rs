@@ -19,6 +19,7 @@ mod network_map;
 mod orphans;
 mod paths;
 mod rotation;
+mod survivors;
 
 pub use assign::{Difference, SentAssignments};
 pub use clocks::{Clocks, Reading, Verdict};
@@ -34,3 +35,4 @@ pub use paths::{
     Answer, PathVerdict, data_path_address, is_down, judge_paths, members, path_condition, paths_on,
 };
 pub use rotation::{KeyLag, KeyProgress, key_progress};
+pub use survivors::Survivor;

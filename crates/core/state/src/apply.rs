@@ -221,10 +221,7 @@ impl Snapshot {
             Change::CreateData { .. } | Change::UpdateData { .. } | Change::RemoveData(_) => {
                 self.apply_data_change(stamp, change, events)
             }
-            Change::SetImage(image) => self.set_image(image, events),
-            Change::KeepImage { key, keepers } => self.keep_image(key, keepers, events),
-            Change::RemoveImage(key) => self.remove_image(key, events),
-            other => self.apply_network_change(stamp, other, events),
+            other => self.apply_survival_change(stamp, other, events),
         }
     }
 
@@ -498,7 +495,7 @@ impl Snapshot {
         Ok(())
     }
 
-    fn store_task(&mut self, old: Option<&Task>, task: Task, events: &mut Vec<Event>) {
+    pub(crate) fn store_task(&mut self, old: Option<&Task>, task: Task, events: &mut Vec<Event>) {
         self.reindex(old, Some(&task));
         events.push(Event::Task { task: task.id, service: task.service, node: task.node });
         self.tasks.insert(task.id, Arc::new(task));

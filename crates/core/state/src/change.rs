@@ -183,6 +183,17 @@ pub enum Change {
     },
     /// Removes a record, unless it has become current again.
     RemoveImage(ImageKey),
+    /// Takes in a task that began after the file of a restore. Its service takes over a newer
+    /// template, and more replicas.
+    AdoptTask {
+        task: Box<types::Task>,
+        spec: Arc<types::TaskSpec>,
+    },
+    /// A restore waits for this node no longer; addresses of its unknown tasks rest.
+    SettleNode {
+        id: NodeId,
+        in_use: Vec<types::Attachment>,
+    },
     /// It is not any more on a network that it was connected to.
     DisconnectTask {
         task: TaskId,
@@ -272,11 +283,13 @@ impl Author {
             | Change::DesireTasks { .. }
             | Change::RemoveTasks(_)
             | Change::SetTally { .. } => self == Self::Orchestrator,
+            Change::AdoptTask { .. } => matches!(self, Self::Api | Self::Dispatch),
             Change::AssignTasks(_) => self == Self::Scheduler,
             Change::DescribeNode { .. }
             | Change::SetNodeStatus { .. }
             | Change::KeepImage { .. }
             | Change::RemoveImage(_)
+            | Change::SettleNode { .. }
             | Change::ReportTasks(_) => self == Self::Dispatch,
             Change::RaiseFormatLevel(_)
             | Change::EndSuccession { .. }

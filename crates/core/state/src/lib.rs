@@ -11,6 +11,7 @@ mod apply_data;
 mod apply_encryption;
 mod apply_network;
 mod apply_service;
+mod apply_survival;
 mod change;
 mod decide;
 mod event;

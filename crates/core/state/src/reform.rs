@@ -6,11 +6,49 @@
 
 use std::sync::Arc;
 
-use types::{ManagerStatus, NodeId, NodeRole};
+use base::Timestamp;
+use types::{ManagerStatus, NodeId, NodeRole, Restoration, limits};
 
 use crate::Snapshot;
 
 impl Snapshot {
+    /// The state of a file as a restore begins with it, before its one manager is chosen.
+    #[must_use]
+    pub fn restored(&self, incarnation: u64, now: Timestamp) -> Self {
+        let mut state = self.clone();
+        // Revisions and versions are indexes, and nodes have some that the file does not know: those
+        // of the lost managers, and those of an earlier restore of the same file.
+        state.index = (self.index + (1 << 32)).max(now.0.saturating_mul(10));
+        state.time = self.time.max(now);
+        let workers = self.nodes().filter(|node| node.role == NodeRole::Worker && node.is_peer());
+        let awaited = workers.map(|node| node.id).collect();
+        if let Some(cluster) = state.cluster.as_mut().map(Arc::make_mut) {
+            cluster.format_level = limits::FORMAT_LEVEL;
+            cluster.restored =
+                Some(Restoration { incarnation, at: now, index: state.index, awaited });
+        }
+        state
+    }
+
+    #[must_use]
+    pub fn restoration(&self) -> Option<&Restoration> {
+        self.cluster.as_ref()?.restored.as_ref()
+    }
+
+    /// Workers that a restore still waits for.
+    #[must_use]
+    pub fn awaited(&self) -> &[NodeId] {
+        self.restoration().map_or(&[], |restored| &restored.awaited)
+    }
+
+    /// `true` while no task may be made or ended, because workers may run newer ones.
+    #[must_use]
+    pub fn is_settling(&self, now: Timestamp) -> bool {
+        self.restoration().is_some_and(|restored| {
+            !restored.awaited.is_empty() && now < restored.at + limits::SETTLING
+        })
+    }
+
     /// The state at `index` with `node` as the only manager. Another manager that comes back is a
     /// worker, and can be promoted again.
     #[must_use]

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Formatter};
 
-use base::Millis;
+use base::{Millis, Timestamp};
 use ipnet::Ipv6Net;
 
-use crate::{ClusterId, Labels, Meta, Node, PortProtocol, limits};
+use crate::{ClusterId, Labels, Meta, Node, NodeId, PortProtocol, limits};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterSpec {
@@ -92,6 +92,22 @@ pub struct Cluster {
     pub next_vni: u32,
     /// Where the search for the next free dynamic port begins, by protocol.
     pub next_ports: BTreeMap<PortProtocol, u16>,
+    /// The last restore from a file.
+    pub restored: Option<Restoration>,
+    /// Password of the volumes' backups; empty until one is needed.
+    pub backup_key: crate::Secret,
+}
+
+/// A restore from a file, after which nodes may know more than the managers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Restoration {
+    /// Drawn at random, never zero: two restores of one file have the same epoch.
+    pub incarnation: u64,
+    pub at: Timestamp,
+    /// The first index after the restore, above all that the lost managers gave out.
+    pub index: u64,
+    /// Workers that have not yet said which tasks they run.
+    pub awaited: Vec<NodeId>,
 }
 
 /// The authority that takes over once every node trusts it.

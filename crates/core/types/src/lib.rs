@@ -49,7 +49,7 @@ pub use check::{
     check_labels, check_local_network_spec, check_network_spec, check_node_spec, check_udp_ports,
     check_volume_name, from_config,
 };
-pub use cluster::{Cluster, ClusterSpec, Succession};
+pub use cluster::{Cluster, ClusterSpec, Restoration, Succession};
 pub use constraint::{Comparison, Constraint, ConstraintKey, Matchable, Operator};
 pub use container::{
     BindOptions, ContainerSpec, DeviceMapping, DnsConfig, FileReference, Healthcheck, HostOptions,

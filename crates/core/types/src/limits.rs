@@ -76,6 +76,10 @@ pub const SHARED_IMAGES_MAX: usize = 10_000;
 pub const IMAGE_KEEPERS: usize = 2;
 /// The first format level whose nodes send data to each other.
 pub const PEERS_LEVEL: u32 = 3;
+/// After a restore no task is made or ended for so long, unless all workers have come.
+pub const SETTLING: Millis = Millis::from_secs(60);
+/// A worker counts as down so long after a restore: somebody may have to give it the new address.
+pub const REJOIN_GRACE: Millis = Millis::from_secs(600);
 /// Devices with a name that a node reports.
 pub const REPORTED_DEVICES_MAX: usize = 1_000;
 /// Restart times remembered per slot: enough for every `--restart-max-attempts` up to it.

@@ -310,6 +310,23 @@ pub struct Node {
 }
 
 impl Node {
+    /// A node that has just been let in, and has not described itself.
+    #[must_use]
+    pub fn new(id: NodeId, role: NodeRole, certificate_expires: Timestamp) -> Self {
+        Self {
+            id,
+            meta: Meta::default(),
+            spec: NodeSpec { role, ..NodeSpec::default() },
+            description: NodeDescription::default(),
+            status: NodeStatus::default(),
+            role,
+            manager: None,
+            number: 0,
+            certificate_expires,
+            available_since: Timestamp::ZERO,
+        }
+    }
+
     /// Its name for people: the spec's, else the host's.
     #[must_use]
     pub fn hostname(&self) -> &str {

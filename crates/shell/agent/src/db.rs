@@ -156,6 +156,15 @@ impl TaskDb {
         Ok((tasks, node))
     }
 
+    /// Lets the next agent follow the managers at this address, whatever their epoch.
+    ///
+    /// # Errors
+    /// When the record cannot be read or written.
+    pub fn redirect(&self, managers: Vec<String>) -> Result<(), DbError> {
+        let node = StoredNode { managers, epoch: 0, index: 0, ..self.load()?.1 };
+        self.write(&Batch { node: Some(node), ..Batch::default() })
+    }
+
     /// How long the container of each task may take to stop, by its name.
     ///
     /// # Errors

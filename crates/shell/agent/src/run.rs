@@ -12,6 +12,8 @@ mod contact;
 mod network_map;
 mod options;
 mod orders;
+mod survivors;
+mod tasks;
 mod upload;
 
 use std::collections::BTreeMap;
@@ -20,15 +22,13 @@ use std::sync::Arc;
 use base::{Id, IdSource, Millis};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use lifecycle::{DesiredTask, Observation};
+use lifecycle::DesiredTask;
 use ports::network::Network;
 use ports::runtime::Runtime;
 use ports::{Clock, Link, LinkError, SessionDialer};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
-use types::{
-    Condition, NetworkMapUpdate, NodeDescription, NodeId, TaskId, TaskSpec, TaskState, TaskStatus,
-};
+use types::{Condition, NetworkMapUpdate, NodeDescription, NodeId, TaskId, TaskState, TaskStatus};
 use wire::agent_v1::{StoredNode, StoredTask};
 use wire::v1::manager_message::Message as In;
 use wire::v1::node_message::Message as Out;
@@ -40,20 +40,16 @@ use self::contact::Contact;
 pub use self::contact::PathLinks;
 use self::network_map::{Queue, carry_out};
 pub use self::options::{AgentHandle, Call, NodeOrders, Options};
-use crate::container::{TaskIdentity, TaskNetworking, scope};
 use crate::data_files::{self, DataFiles};
 use crate::db::{Batch, DbError, FORMAT, TaskDb};
-use crate::listening::Listening;
 use crate::logs::LogUplink;
 use crate::session::Choice;
-use crate::task::{ConnectionUpdate, Node, TaskLoop, Update, assigned, observed};
+use crate::task::{ConnectionUpdate, Node, Update};
 
 /// Updates of task loops waiting for the agent.
 const UPDATES_MAX: usize = 1_024;
 /// Updates taken in one turn, so that one transaction carries many.
 const UPDATES_PER_TURN: usize = 512;
-/// Wait before containers are looked for again, when that failed at the start.
-const OBSERVE_RETRY: Millis = Millis::from_secs(1);
 
 struct LocalTask {
     stored: StoredTask,
@@ -241,120 +237,6 @@ where
         }
     }
 
-    /// Takes up the tasks on record with what is there of them, and removes what belongs to none.
-    async fn adopt(&mut self, shutdown: &mut watch::Receiver<bool>) -> Result<(), DbError> {
-        let (stored, _) = self.db.load()?;
-        let seen = loop {
-            match self.node.runtime.observe().await {
-                Ok(seen) => break seen,
-                Err(error) => {
-                    tracing::error!(%error, "containers cannot be observed, trying again")
-                }
-            }
-            let at = Millis(self.node.clock.monotonic().0 + OBSERVE_RETRY.0);
-            tokio::select! {
-                biased;
-                _ = shutdown.wait_for(|stop| *stop) => return Ok(()),
-                () = self.node.clock.sleep_until(at) => {}
-            }
-        };
-        let mut found: BTreeMap<String, Observation> =
-            seen.into_iter().map(|one| (one.id, observed(&one.state))).collect();
-        for task in stored {
-            let Some(id) = task.assignment.as_ref().and_then(|a| TaskId::from_bytes(&a.task))
-            else {
-                continue;
-            };
-            let observed = found.remove(&id.to_string()).unwrap_or(Observation::Absent);
-            self.start_task(id, task, observed);
-        }
-        for id in found.into_keys() {
-            tracing::warn!(container.id = id, "container of no task, removed");
-            if let Err(error) = self.node.runtime.remove(&id).await {
-                tracing::warn!(container.id = id, %error, "container of no task was not removed");
-            }
-        }
-        self.detach_strangers().await;
-        Ok(())
-    }
-
-    async fn detach_strangers(&mut self) {
-        let attached = self.node.network.observe().await.unwrap_or_default();
-        for id in attached {
-            let known = id.parse().is_ok_and(|id: TaskId| self.tasks.contains_key(&id));
-            if !known && let Err(error) = self.node.network.detach(&id).await {
-                tracing::warn!(task.id = id, %error, "network of no task could not be removed");
-            }
-        }
-    }
-
-    /// Begins a task's loop.
-    fn start_task(&mut self, id: TaskId, stored: StoredTask, observed: Observation) {
-        let (Some(assignment), Some(revision)) = (&stored.assignment, &stored.revision) else {
-            tracing::error!(task.id = %id, "task without a template passed over");
-            return;
-        };
-        let spec = revision.spec.clone().unwrap_or_default();
-        let (service, mut spec) = match (wire::id(&assignment.service, "service"), spec.try_into())
-        {
-            (Ok(service), Ok(spec)) => (service, TaskSpec::clone(&spec)),
-            (Err(fault), _) | (_, Err(fault)) => {
-                tracing::error!(task.id = %id, %fault, "task that makes no sense passed over");
-                return;
-            }
-        };
-        let identity = TaskIdentity {
-            id,
-            service,
-            service_name: revision.service_name.clone(),
-            slot: types::Slot::from_number(assignment.slot),
-            node: self.node_id,
-            node_name: self.hostname.clone(),
-            host_name: host_name().unwrap_or_else(|| self.hostname.clone()),
-        };
-        let platform = self.description.borrow().platform.clone();
-        let scope = scope(&identity, revision.service_labels.clone(), &platform);
-        let refused = scope.fill(&mut spec.container).err();
-        let spec = Arc::new(spec);
-        let status = stored.status.clone().and_then(|status| status.try_into().ok());
-        let status = status.unwrap_or_else(|| assigned(self.node.clock.now()));
-        let network = match TaskNetworking::new(&identity, &spec, assignment.network.as_ref()) {
-            Ok(network) => network,
-            Err(fault) => {
-                tracing::error!(task.id = %id, %fault, "task that makes no sense passed over");
-                return;
-            }
-        };
-        let wanted = wanted_of(assignment.desired);
-        let (tx, rx) = watch::channel(wanted);
-        // What it refers to came before it, in this session or in the one to come.
-        let number = self.network_maps.max(1);
-        let (connect, connected) = watch::channel((number, network.container.connected.clone()));
-        self.loops.spawn(
-            TaskLoop {
-                node: Arc::clone(&self.node),
-                identity,
-                spec,
-                status: status.clone(),
-                observed,
-                network,
-                listening: Listening::new(assignment.network.as_ref()),
-                network_map: (number, self.carried.clone()),
-                wanted: rx,
-                connected,
-                unconnected: None,
-                scope,
-                refused,
-                data_files: self.data_files.subscribe(),
-                given: Vec::new(),
-                answered: self.answered.subscribe(),
-                claims: wire::names_from_wire(assignment.claims.clone()),
-            }
-            .run(),
-        );
-        self.tasks.insert(id, LocalTask { stored, status, wanted: tx, connected: connect });
-    }
-
     fn next_timer(&self) -> Millis {
         let session = match &self.connection {
             Connection::Waiting { until } | Connection::Dialling { until, .. } => *until,
@@ -437,6 +319,7 @@ where
             index,
             format_level: types::limits::FORMAT_LEVEL,
             answers_calls: true,
+            incarnation: self.stored.incarnation,
         };
         self.send(Out::Hello(hello));
         // Everything is reported anew: what the last session took may not have been stored.
@@ -482,7 +365,8 @@ where
             self.contact.heard(now);
         }
         match message.message {
-            Some(In::Welcome(welcome)) => self.welcomed(welcome),
+            Some(In::Welcome(welcome)) => self.follow(welcome)?,
+            Some(In::Dismiss(dismissed)) => self.dismiss(&dismissed),
             Some(In::Images(images)) => crate::images::take(self.node.images.as_ref(), images),
             Some(In::Redirect(redirect)) => {
                 self.choice.redirected(redirect.leader);
@@ -535,6 +419,7 @@ where
                 }
             }
         }
+        self.note_survivors(&mut batch);
         if batch.is_empty() { Ok(()) } else { self.db.write(&batch) }
     }
 
@@ -554,10 +439,6 @@ where
             .collect();
         self.send(Out::Report(v1::StatusReport { tasks, complete }));
     }
-}
-
-fn host_name() -> Option<String> {
-    std::fs::read_to_string("/proc/sys/kernel/hostname").ok().map(|name| name.trim().to_owned())
 }
 
 fn wanted_of(desired: i32) -> DesiredTask {

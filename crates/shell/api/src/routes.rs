@@ -13,7 +13,7 @@ use types::Right::{Admin, Deploy, Open, View};
 use crate::router::At::{Both, Container, Here, Leader, Read, Write};
 use crate::router::Table;
 use cluster::{check, containers as remote, data_files, explain, logs, nodes, services, settings};
-use cluster::{networks as shared, tasks};
+use cluster::{networks as shared, restore, tasks};
 use node::containers::{attach, commands, inspect, list, logs as output};
 use node::{events, images, inside, layers, membership, networks, space, system, volumes};
 
@@ -23,7 +23,7 @@ pub(crate) use node::{fault, finish};
 
 /// The first row that fits answers.
 pub(crate) fn table() -> Table {
-    of_containers(of_cluster(of_node(Table::default())))
+    of_containers(of_cluster(of_node(of_survival(Table::default()))))
 }
 
 fn of_node(table: Table) -> Table {
@@ -106,6 +106,16 @@ fn of_cluster(table: Table) -> Table {
         .on(POST, "/shoal/configs/{}/compare", Write, Deploy, data_files::configs::compare)
         .on(DELETE, "/configs/{}", Write, Deploy, data_files::configs::remove)
         .on(GET, "/shoal/networks/check", Leader, View, check::paths)
+}
+
+fn of_survival(table: Table) -> Table {
+    table
+        .on(POST, "/shoal/swarm/backup", Write, Admin, restore::backup)
+        .on(POST, "/shoal/swarm/restore", Here, Admin, restore::restore)
+        .on(POST, "/shoal/swarm/rejoin", Here, Admin, restore::rejoin)
+        .on(GET, "/shoal/swarm/unknown", Leader, View, restore::unknown)
+        .on(POST, "/shoal/swarm/unknown/{}/adopt", Write, Deploy, restore::adopt)
+        .on(DELETE, "/shoal/swarm/unknown/{}", Write, Deploy, restore::remove)
 }
 
 fn of_containers(table: Table) -> Table {

@@ -112,6 +112,20 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         Ok(issued)
     }
 
+    /// Lets a node in as a worker that joined after the file of a restore was written.
+    pub(crate) async fn readmit(&self, identity: &pki::Identity) -> Result<(), Fault> {
+        let (view, id) = (self.store.snapshot(), NodeId(identity.node));
+        // Later a node without a record may be one whose removal is forgotten.
+        let is_recent = view.restoration().is_some_and(|restored| {
+            self.clock.now() < restored.at + types::limits::REMOVED_NODE_MEMORY
+        });
+        if !is_recent || view.node(id).is_some() || self.check_leads().is_err() {
+            return Ok(());
+        }
+        let node = Node::new(id, NodeRole::Worker, identity.not_after);
+        self.write(Author::Api, Change::CreateNode(Box::new(node))).await
+    }
+
     fn expiry(&self) -> Result<base::Timestamp, Fault> {
         let view = self.store.snapshot();
         Ok(self.clock.now() + settings_of(&view)?.spec.certificate_expiry)

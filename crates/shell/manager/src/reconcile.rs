@@ -257,6 +257,11 @@ impl<S: Store, C: Clock> Turn<S, C> {
         self.retry_at = None;
         let monotonic = self.clock.monotonic();
         self.copy = self.store.snapshot();
+        if self.copy.is_settling(self.clock.now()) {
+            self.forget();
+            self.next_scan = Millis(monotonic.0 + self.timing.membership_period.0);
+            return;
+        }
         if self.next_scan <= monotonic {
             self.next_scan = Millis(monotonic.0 + self.timing.full_scan_period.0);
             let view = self.copy.clone();

@@ -186,6 +186,10 @@ impl<S: Store, C: Clock> Dispatcher for Sessions<S, C> {
         let node = self.caller(&request)?;
         let address =
             peer_info(&request).map_or_else(String::new, |peer| peer.addr.ip().to_string());
+        if let Some(identity) = peer_info(&request).and_then(|peer| peer.identity.clone()) {
+            let admitted = self.managers.certificates.readmit(&identity).await;
+            admitted.map_err(|fault| status_of(&fault))?;
+        }
         let (near, far) = Link::pair(OUTBOX_MAX);
         tokio::spawn(pump(request.into_inner(), far.tx));
         self.managers.dispatcher.attach(node, address, near).await;

@@ -56,6 +56,8 @@ impl InitPlan {
             unlock_key,
             trust: String::new(),
             succession: None,
+            restored: None,
+            backup_key: types::Secret::default(),
             format_level: types::limits::FORMAT_LEVEL,
             epoch: 1,
             data_path_port: u32::from(data_path_port),

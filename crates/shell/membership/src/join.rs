@@ -275,3 +275,17 @@ pub(crate) async fn report_image(
     .await
     .map(drop)
 }
+
+/// The leader that the manager at this address knows, asked once.
+pub(crate) async fn leader_at(
+    tls: &Arc<NodeTls>,
+    address: &str,
+    limit: Duration,
+) -> Result<String, String> {
+    let asked = async {
+        DispatcherClient::new(own_channel(address, tls)?).managers(v1::ManagersRequest {}).await
+    };
+    let answer = tokio::time::timeout(limit, asked).await.map_err(|_| "it does not answer")?;
+    let leader = answer.map_err(|status| fault_of(&status).message)?.into_inner().leader;
+    if leader.is_empty() { Err("it knows no leader".to_owned()) } else { Ok(leader) }
+}

@@ -21,6 +21,7 @@ mod own_networks;
 mod peers;
 mod renewal;
 mod requests;
+mod restore;
 mod room;
 mod settings;
 mod standalone;
@@ -58,6 +59,7 @@ pub use calls::{CallAnswerer, Connection};
 pub use describe::Machine;
 pub use manager::ClusterApi;
 pub use requests::{FirstManager, InitOptions, JoinOptions, JoinedNode};
+pub use restore::export_cluster;
 pub use settings::SwarmDir;
 pub use standing::{Facts, Standing};
 

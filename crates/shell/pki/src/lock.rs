@@ -37,6 +37,12 @@ impl UnlockKey {
         text
     }
 
+    /// The same bytes, for a file that derives its own key from them.
+    #[must_use]
+    pub fn to_data_key(&self) -> crate::DataKey {
+        crate::DataKey::from_bytes(self.0)
+    }
+
     fn cipher(&self) -> LessSafeKey {
         let key = UnboundKey::new(&AES_256_GCM, &self.0).expect("the key has the cipher's length");
         LessSafeKey::new(key)

@@ -10,6 +10,7 @@ mod codec;
 mod convert;
 mod disk;
 mod errors;
+pub mod export;
 #[doc(hidden)]
 pub mod fuzzing;
 mod halt;
@@ -41,7 +42,7 @@ pub use leadership::{LeaderRef, Leadership};
 pub use machine::{Applied, ApplyHalt, Machine, OnApply};
 pub use membership::Member;
 pub use options::{Options, Timing, Tuning};
-pub use reform::reform;
+pub use reform::{reform, seed};
 pub use replicated::{Replicated, Reply, StateMachine};
 pub use space::{Room, Space};
 pub use store::{RaftStore, StoreMetrics};

@@ -36,6 +36,28 @@ pub async fn reform<M: Machine>(
     options: Options<M>,
     begin: impl FnOnce(&M::View, u64) -> M::View,
 ) -> Result<(), OpenError> {
+    go_alone(options, None, begin).await
+}
+
+/// Makes a store in an empty directory, whose only manager begins with `view` at `index`.
+///
+/// # Errors
+/// When the files cannot be written.
+pub async fn seed<M: Machine>(
+    options: Options<M>,
+    view: M::View,
+    index: u64,
+) -> Result<(), OpenError> {
+    let before =
+        LogId { leader_id: Leader { term: 0, node_id: options.raft_id }, index: index - 1 };
+    go_alone(options, Some((view, before)), |view, _| view.clone()).await
+}
+
+async fn go_alone<M: Machine>(
+    options: Options<M>,
+    given: Option<(M::View, LogId)>,
+    begin: impl FnOnce(&M::View, u64) -> M::View,
+) -> Result<(), OpenError> {
     let Options { dir, key, raft_id, node, address, tls, machine, .. } = options;
     let disk =
         RealDisk::open(&dir).map_err(|source| OpenError::Dir { path: dir.clone(), source })?;
@@ -45,7 +67,10 @@ pub async fn reform<M: Machine>(
     let snapshots = Snapshots::new(disk, key);
     let mut log = LogStore::new(wal.clone(), None);
     let failed = |error: io::Error| OpenError::Raft { reason: error.to_string() };
-    let (view, last) = replay(machine, &snapshots, &mut log).await.map_err(failed)?;
+    let (view, last) = match given {
+        Some(given) => given,
+        None => replay(machine, &snapshots, &mut log).await.map_err(failed)?,
+    };
     let vote = log.read_vote().await.map_err(failed)?.map_or(0, |vote| vote.leader_id.term);
     let leader_id = Leader { term: last.leader_id.term.max(vote) + 1, node_id: raft_id };
     let first = LogId { leader_id, index: last.index + 1 };

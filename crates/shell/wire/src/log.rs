@@ -7,6 +7,7 @@
 
 mod network;
 mod snapshot;
+mod survival;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -289,7 +290,7 @@ fn task_change_to_wire(change: &Change) -> Form {
         Change::RemoveImage((name, id)) => {
             Form::RemoveImage(crate::v1::ImageKey { name: name.clone(), id: id.clone() })
         }
-        other => network::change_to_wire(other),
+        other => survival::change_to_wire(other),
     }
 }
 
@@ -471,7 +472,7 @@ fn task_change_from_wire(form: Form) -> Result<Change, Fault> {
             Change::KeepImage { key: (f.name, f.id), keepers: crate::ids(&f.keepers, "keepers")? }
         }
         Form::RemoveImage(f) => Change::RemoveImage((f.name, f.id)),
-        other => network::change_from_wire(other)?,
+        other => survival::change_from_wire(other)?,
     })
 }
 

@@ -13,4 +13,4 @@ mod manager_part;
 
 pub use crate::agent_part::{AgentOptions, agent};
 pub use crate::keys::ManagerKeys;
-pub use crate::manager_part::{ManagerPart, Parts, reform};
+pub use crate::manager_part::{ManagerPart, Parts, reform, seed};

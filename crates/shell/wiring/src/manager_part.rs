@@ -243,6 +243,22 @@ pub fn reform(parts: Parts) -> BoxFuture<'static, Result<()>> {
     Box::pin(reform_with(parts))
 }
 
+/// Makes the store of a manager that begins alone with this state.
+///
+/// # Errors
+/// When the store or its key cannot be written.
+pub fn seed(parts: Parts, view: Snapshot) -> BoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        let options =
+            options(&parts, parts.keys.make_data()?, StateMachine::default(), Box::new(|_| {}));
+        let status = ManagerStatus { raft_id: parts.raft_id, address: parts.advertise.to_string() };
+        let alone = view.with_one_manager(view.index(), parts.node, &status);
+        store::seed(options, alone, view.index())
+            .await
+            .context("the managers' store cannot be made")
+    })
+}
+
 async fn reform_with(parts: Parts) -> Result<()> {
     let key = parts.keys.load_data()?.context("this manager's data key is missing")?;
     let status = ManagerStatus { raft_id: parts.raft_id, address: parts.advertise.to_string() };

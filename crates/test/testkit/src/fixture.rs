@@ -288,6 +288,8 @@ fn cluster(spec: ClusterSpec) -> Cluster {
         unlock_key: String::new(),
         trust: String::new(),
         succession: None,
+        restored: None,
+        backup_key: types::Secret::default(),
         format_level: types::limits::FORMAT_LEVEL,
         epoch: 1,
         data_path_port: 4789,

@@ -40,6 +40,7 @@ mod node_networks;
 mod paths;
 mod push;
 mod registry;
+mod restore;
 mod rolling;
 mod run_command;
 mod scale;

@@ -64,9 +64,10 @@ where
         }
         if full {
             named.sort();
-            let gone = |id: &&TaskId| named.binary_search(id).is_err();
+            let gone = |id: &&TaskId| named.binary_search(id).is_err() && !self.is_survivor(**id);
             removed.extend(self.tasks.keys().filter(gone));
         }
+        self.confirm_survivors(&named, &mut batch);
         self.db.write(&batch)?;
         self.act(&batch, &removed);
         Ok(())

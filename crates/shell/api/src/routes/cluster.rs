@@ -12,6 +12,7 @@ pub(crate) mod explain;
 pub(crate) mod logs;
 pub(crate) mod networks;
 pub(crate) mod nodes;
+pub(crate) mod restore;
 pub(crate) mod services;
 pub(crate) mod settings;
 pub(crate) mod show;

@@ -24,6 +24,7 @@ mod network_key;
 pub(crate) mod node;
 mod pin;
 mod released;
+mod restore;
 pub(crate) mod service;
 mod session;
 pub(crate) mod space;

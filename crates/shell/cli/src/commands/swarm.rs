@@ -12,7 +12,7 @@ use engine::escaped;
 use engine::object::{self, Info};
 use types::{ClusterSpec, ErrorCode};
 
-use super::{authority, network_key, print, print_line};
+use super::{authority, network_key, print, print_line, restore};
 use crate::client::Daemon;
 use crate::error::CliError;
 use crate::output::status::{Elsewhere, StatusLine};
@@ -38,6 +38,22 @@ pub(crate) enum Command {
     Unlock,
     /// Show the certificate of the cluster's authority, or let another one take over
     Ca(Ca),
+    /// Write the whole cluster to one sealed file, while it runs
+    Backup(restore::Backup),
+    /// Bring a cluster back from its file, with this node as the only manager
+    Restore(restore::Restore),
+    /// Follow a restored cluster at its new address; containers and volumes stay
+    Rejoin {
+        /// Address of the restored manager
+        #[arg(value_name = "HOST:PORT")]
+        address: String,
+    },
+    /// List tasks that are newer than the file of a restore, and run on without a service
+    Unknown {
+        /// Stop and remove the unknown tasks of this service
+        #[arg(long, value_name = "SERVICE")]
+        remove: Option<String>,
+    },
 }
 
 /// What a cluster that goes on has already.
@@ -243,6 +259,10 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::UnlockKey(args) => unlock_key(daemon, &args).await,
         Command::Unlock => unlock(daemon).await,
         Command::Ca(args) => authority::run(daemon, &args).await,
+        Command::Backup(args) => restore::backup(daemon, &args).await,
+        Command::Restore(args) => restore::restore(daemon, &args).await,
+        Command::Rejoin { address } => restore::rejoin(daemon, &address).await,
+        Command::Unknown { remove } => restore::unknown(daemon, remove.as_deref()).await,
     }
 }
 

@@ -9,7 +9,7 @@ mod list;
 pub(crate) mod ports;
 pub(crate) mod pretty;
 pub(crate) mod status;
-mod table;
+pub(crate) mod table;
 mod template;
 
 pub(crate) use list::{List, Row, row_of};

@@ -26,6 +26,12 @@ impl Turn {
     pub async fn explain_service(&self, service: &Service) -> Vec<String> {
         let reasons = self.hindrances().reasons(service);
         let mut lines = of_service(&self.view, service, reasons, self.api.now());
+        if self.view.is_settling(self.api.now()) {
+            lines.push(
+                "no task changes until the workers have come to the restored swarm, 60 s at most"
+                    .into(),
+            );
+        }
         if service.reasons.iter().any(|reason| reason.code == "task-failing") {
             lines.extend(self.last_words(service).await);
         }
@@ -39,7 +45,18 @@ impl Turn {
 
     #[must_use]
     pub fn explain_node(&self, node: &Node) -> Vec<String> {
-        of_node(&self.view, node, self.api.now())
+        let mut lines = of_node(&self.view, node, self.api.now());
+        if self.view.awaited().contains(&node.id) {
+            lines.push(
+                "it has not come since the restore: run `shoal swarm rejoin ADDRESS` there".into(),
+            );
+        }
+        let unknown =
+            self.unknown_tasks().into_iter().filter(|(one, _)| one.task.node == Some(node.id));
+        lines.extend(unknown.map(|(one, why)| {
+            format!("a task of {} is unknown to the swarm: {why}", one.service_name)
+        }));
+        lines
     }
 
     /// Reads the last log lines of the service's newest failed task.

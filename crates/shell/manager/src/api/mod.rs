@@ -18,6 +18,7 @@ mod networks;
 mod nodes;
 mod services;
 mod settings;
+mod survivors;
 pub mod tasks;
 
 use std::sync::{Arc, Mutex, PoisonError};

@@ -13,6 +13,7 @@ mod report_batch;
 mod run;
 mod session;
 mod silence;
+mod survivors;
 
 use std::collections::BTreeMap;
 
@@ -53,6 +54,7 @@ pub(crate) enum Message {
         id: base::Id,
     },
     Check(paths::Question),
+    Dismiss(NodeId, TaskId),
     Call {
         call: wire::v1::Call,
         node: NodeId,
@@ -76,6 +78,8 @@ pub struct DispatcherHandle {
     inbox: mpsc::Sender<Message>,
     bad_paths: watch::Receiver<BadPaths>,
     greetings: watch::Receiver<Sessions>,
+    /// Tasks that a restore has left unknown, as their nodes last reported them.
+    pub(crate) survivors: watch::Sender<BTreeMap<NodeId, Vec<dispatch::Survivor>>>,
     calls: Calls,
 }
 
@@ -104,7 +108,16 @@ impl DispatcherHandle {
         let (inbox, messages) = mpsc::channel(INBOX_MAX);
         let (said, bad_paths, greetings) = node_report::NodeReport::new();
         let ends = Ends { inbox: messages, said };
-        (Self { inbox, bad_paths, greetings, calls: Calls::default() }, ends)
+        (
+            Self {
+                inbox,
+                bad_paths,
+                greetings,
+                survivors: watch::Sender::default(),
+                calls: Calls::default(),
+            },
+            ends,
+        )
     }
 
     pub(crate) fn greetings(&self) -> Sessions {
@@ -162,6 +175,11 @@ impl DispatcherHandle {
         let _ = self.inbox.send(Message::Call { call, node, told }).await;
         answer.await.unwrap_or(Err("this manager does not lead any more"))?;
         called.answered().await.ok_or("it did not open a connection to the managers in time")
+    }
+
+    /// Has a node end a task that a restore has left unknown.
+    pub(crate) async fn dismiss(&self, node: NodeId, task: TaskId) {
+        let _ = self.inbox.send(Message::Dismiss(node, task)).await;
     }
 
     /// Ends a subscription on every node.

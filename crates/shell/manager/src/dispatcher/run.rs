@@ -32,7 +32,7 @@ pub struct Dispatcher<S, C> {
     pub(super) clock: C,
     timing: Timing,
     inbox: mpsc::Receiver<Message>,
-    handle: DispatcherHandle,
+    pub(super) handle: DispatcherHandle,
     changes: Cursor,
     leading: bool,
     /// The state after the last batch of changes.
@@ -150,6 +150,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.silence = Silence::default();
         self.questions.clear();
         self.said.clear();
+        self.handle.survivors.send_modify(BTreeMap::clear);
         if leads {
             self.rebuild_network_map();
             let now = self.clock.monotonic();
@@ -159,7 +160,12 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                     self.silence.presume(node.id);
                 } else {
                     self.silence.watch(node.id, now);
-                    self.liveness.watch(node.id, now, grace);
+                    let is_awaited = self.view.awaited().contains(&node.id);
+                    self.liveness.watch(
+                        node.id,
+                        now,
+                        if is_awaited { grace.max(types::limits::REJOIN_GRACE) } else { grace },
+                    );
                 }
             }
             self.judge_silence();
@@ -204,6 +210,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             }
             Message::Unsubscribe { id } => self.unsubscribe(id),
             Message::Check(question) => self.ask(question),
+            Message::Dismiss(node, task) => self.dismiss(node, task),
             Message::Call { call, node, told } => {
                 let _ = told.send(self.call(call, node));
             }
@@ -232,6 +239,11 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 
     fn hear(&mut self, node: NodeId, message: NodeMessage) {
+        if let Some(In::Hello(hello)) = &message.message
+            && self.follows_others(node, hello)
+        {
+            return self.end_session(node);
+        }
         self.liveness.heard(node, self.clock.monotonic(), grace(&self.view));
         self.not_silent(node);
         match message.message {
@@ -241,6 +253,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             Some(In::Description(description)) => self.describe(node, description.into()),
             Some(In::Programmed(done)) => self.programmed(node, done),
             Some(In::Checked(checked)) => self.take_check(node, checked),
+            Some(In::Survivors(survivors)) => self.take_survivors(node, survivors),
             None => tracing::debug!(node.id = %node, "message of an unknown kind passed over"),
         }
     }
@@ -249,7 +262,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         tracing::info!(node.id = %node, "node connected");
         let heartbeat_ms = self.view.cluster().map_or(0, |c| c.spec.heartbeat().0);
         let protocol = wire::PROTOCOL;
-        self.send(node, Out::Welcome(v1::Welcome { protocol, heartbeat_ms }));
+        let (epoch, incarnation) = self.lineage();
+        self.send(node, Out::Welcome(v1::Welcome { protocol, heartbeat_ms, epoch, incarnation }));
         if let Some(description) = hello.description {
             self.describe(node, description.into());
         }
@@ -338,6 +352,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                     self.end_session(*id);
                     self.liveness.forget(*id);
                     self.silence.forget(*id);
+                    self.flush_soon();
                     return;
                 };
                 match node.role {
@@ -451,6 +466,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let reports = self.gathered.take_reports();
         self.measure(view, reports.as_ref());
         atoms.extend(reports);
+        self.settle_survivors(view, &mut atoms);
         if std::mem::take(&mut self.images_are_due) {
             // Their events bring the rest.
             let changes = dispatch::decide_images(view).into_iter().take(ATOMS_PER_PROPOSAL_MAX);

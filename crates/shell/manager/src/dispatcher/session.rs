@@ -33,6 +33,8 @@ pub(crate) struct Session {
     /// It opens connections when it is asked to.
     pub answers_calls: bool,
     pub inventory: Inventory,
+    /// It has reported survivors of a restore, which is not stored yet.
+    pub is_unsettled: bool,
     /// Faults that the node reports about itself; `None` before its first heartbeat.
     pub conditions: Option<Vec<Condition>>,
     /// Bad paths to other nodes that the node reports.
@@ -60,6 +62,7 @@ impl Session {
             greeted: false,
             answers_calls: false,
             inventory: Inventory::Awaited,
+            is_unsettled: false,
             conditions: None,
             bad_paths: Vec::new(),
             programmed: 0,

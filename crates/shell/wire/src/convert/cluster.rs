@@ -71,6 +71,13 @@ impl From<&Cluster> for v1::Cluster {
             ula_prefix: cluster.ula_prefix.map_or_else(String::new, |net| net.to_string()),
             next_vni: cluster.next_vni,
             next_ports: next_ports.collect(),
+            restored: cluster.restored.as_ref().map(|restored| v1::Restoration {
+                incarnation: restored.incarnation,
+                at: restored.at.0,
+                index: restored.index,
+                awaited: restored.awaited.iter().map(|node| crate::bytes_of(node.0)).collect(),
+            }),
+            backup_key: cluster.backup_key.0.clone(),
         }
     }
 }
@@ -89,6 +96,8 @@ impl TryFrom<v1::Cluster> for Cluster {
             manager_token: cluster.manager_token,
             unlock_key: cluster.unlock_key,
             trust: cluster.trust,
+            restored: cluster.restored.map(restoration).transpose()?,
+            backup_key: types::Secret(cluster.backup_key),
             succession: cluster.succession.map(|succession| Box::new(succession.into())),
             format_level: cluster.format_level,
             epoch: cluster.epoch,
@@ -136,4 +145,14 @@ fn next_port((protocol, port): (u32, u32)) -> Result<(PortProtocol, u16), Fault>
     known
         .zip(u16::try_from(port).ok())
         .ok_or_else(|| malformed("cluster.next_ports", "is not known to this version"))
+}
+
+fn restoration(form: v1::Restoration) -> Result<types::Restoration, Fault> {
+    let v1::Restoration { incarnation, at, index, awaited } = form;
+    Ok(types::Restoration {
+        incarnation,
+        at: base::Timestamp(at),
+        index,
+        awaited: super::ids(&awaited, "cluster.restored.awaited")?,
+    })
 }

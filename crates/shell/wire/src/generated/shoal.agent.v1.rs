@@ -30,4 +30,8 @@ pub struct StoredNode {
     pub managers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "5")]
     pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "6")]
+    pub incarnation: u64,
+    #[prost(bytes = "bytes", repeated, tag = "7")]
+    pub survivors: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }

@@ -26,7 +26,7 @@ pub struct ChangeSet {
 pub struct Change {
     #[prost(
         oneof = "change::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51"
     )]
     pub change: ::core::option::Option<change::Change>,
 }
@@ -132,6 +132,10 @@ pub mod change {
         KeepImage(super::KeepImage),
         #[prost(message, tag = "49")]
         RemoveImage(super::super::super::v1::ImageKey),
+        #[prost(message, tag = "50")]
+        AdoptTask(super::AdoptTask),
+        #[prost(message, tag = "51")]
+        SettleNode(super::SettleNode),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -249,6 +253,20 @@ pub struct KeepImage {
     pub id: ::prost::alloc::string::String,
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub keepers: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AdoptTask {
+    #[prost(message, optional, tag = "1")]
+    pub task: ::core::option::Option<super::super::v1::Task>,
+    #[prost(message, optional, tag = "2")]
+    pub spec: ::core::option::Option<super::super::v1::TaskSpec>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SettleNode {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(message, repeated, tag = "2")]
+    pub in_use: ::prost::alloc::vec::Vec<super::super::v1::Attachment>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetJobRun {

@@ -1072,6 +1072,23 @@ pub struct Cluster {
     /// while another authority takes over
     #[prost(message, optional, tag = "21")]
     pub succession: ::core::option::Option<Succession>,
+    #[prost(message, optional, tag = "22")]
+    pub restored: ::core::option::Option<Restoration>,
+    /// secret
+    #[prost(string, tag = "23")]
+    pub backup_key: ::prost::alloc::string::String,
+}
+/// The last restore from a file.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Restoration {
+    #[prost(uint64, tag = "1")]
+    pub incarnation: u64,
+    #[prost(uint64, tag = "2")]
+    pub at: u64,
+    #[prost(uint64, tag = "3")]
+    pub index: u64,
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub awaited: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// The authority that takes over once every node trusts it. Key and tokens are secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4259,7 +4276,7 @@ pub struct ManagersResponse {
 /// From the node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeMessage {
-    #[prost(oneof = "node_message::Message", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "node_message::Message", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub message: ::core::option::Option<node_message::Message>,
 }
 /// Nested message and enum types in `NodeMessage`.
@@ -4278,6 +4295,8 @@ pub mod node_message {
         Programmed(super::Programmed),
         #[prost(message, tag = "6")]
         Checked(super::NetworkChecked),
+        #[prost(message, tag = "7")]
+        Survivors(super::Survivors),
     }
 }
 /// The network map is carried out up to this index: names, balancers and routes are as it says.
@@ -4294,7 +4313,7 @@ pub struct Hello {
     pub protocol: u32,
     #[prost(message, optional, tag = "2")]
     pub description: ::core::option::Option<NodeDescription>,
-    /// What the node last had, for the log only: a session always starts with a full set.
+    /// The last assignments that the node had: a session always starts with a full set.
     #[prost(uint64, tag = "3")]
     pub epoch: u64,
     #[prost(uint64, tag = "4")]
@@ -4305,6 +4324,9 @@ pub struct Hello {
     /// Takes `Call`.
     #[prost(bool, tag = "6")]
     pub answers_calls: bool,
+    /// that it follows in `epoch`
+    #[prost(uint64, tag = "7")]
+    pub incarnation: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Heartbeat {
@@ -4414,7 +4436,7 @@ pub struct TaskReport {
 pub struct ManagerMessage {
     #[prost(
         oneof = "manager_message::Message",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
     )]
     pub message: ::core::option::Option<manager_message::Message>,
 }
@@ -4446,6 +4468,8 @@ pub mod manager_message {
         Call(super::Call),
         #[prost(message, tag = "12")]
         Images(super::SharedImages),
+        #[prost(message, tag = "13")]
+        Dismiss(super::Dismiss),
     }
 }
 /// Secrets and configs of the node's tasks, before the tasks that need them. A node keeps them in
@@ -4496,6 +4520,12 @@ pub struct Welcome {
     pub protocol: u32,
     #[prost(uint64, tag = "2")]
     pub heartbeat_ms: u64,
+    /// zero from managers before level 3
+    #[prost(uint64, tag = "3")]
+    pub epoch: u64,
+    /// zero: never restored from a file
+    #[prost(uint64, tag = "4")]
+    pub incarnation: u64,
 }
 /// Sent at the start and whenever something of it changes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4690,6 +4720,27 @@ pub struct PeerCall {
     /// the caller expects a port for a direct connection
     #[prost(bool, tag = "3")]
     pub relayed: bool,
+}
+/// Tasks from before a restore that the restored managers have not named: all of them, each time.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Survivors {
+    #[prost(message, repeated, tag = "1")]
+    pub revisions: ::prost::alloc::vec::Vec<AssignedRevision>,
+    #[prost(message, repeated, tag = "2")]
+    pub tasks: ::prost::alloc::vec::Vec<Survivor>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Survivor {
+    #[prost(message, optional, tag = "1")]
+    pub assignment: ::core::option::Option<TaskAssignment>,
+    #[prost(message, optional, tag = "2")]
+    pub status: ::core::option::Option<TaskStatus>,
+}
+/// Survivors that are to be stopped and removed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Dismiss {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub tasks: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// Generated client implementations.
 pub mod dispatcher_client {

@@ -20,6 +20,13 @@ fn a_cluster_comes_back_as_it_was() {
         manager_token: "m".into(),
         unlock_key: "u".into(),
         trust: "t".into(),
+        restored: Some(types::Restoration {
+            incarnation: 7,
+            at: base::Timestamp(8),
+            index: 9,
+            awaited: vec![types::NodeId::MAX],
+        }),
+        backup_key: types::Secret("b".into()),
         succession: Some(Box::new(Succession {
             certificate: "nc".into(),
             key: "nk".into(),

@@ -86,7 +86,7 @@ const LEADER_MAX: Duration = Duration::from_secs(20);
 const LEADER_POLL: Duration = Duration::from_millis(100);
 
 /// Addresses that are told to others must be those of one host. Docker's words.
-fn check_addresses(advertise: &str, data_path: &str) -> Result<(), Fault> {
+pub(crate) fn check_addresses(advertise: &str, data_path: &str) -> Result<(), Fault> {
     let is_any = |text: &str| {
         let address = text.parse::<SocketAddr>().map(|at| at.ip()).or_else(|_| text.parse());
         address.is_ok_and(|address: IpAddr| address.is_unspecified())

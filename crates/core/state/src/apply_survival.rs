@@ -1,0 +1,120 @@
+//! Applies changes about images, tasks and data that outlive a host.
+//!
+//! Owns: the adoption of tasks after a restore. Does not know: which tasks should be adopted.
+//! Invariant: an adopted task gives the orchestrator no reason to end it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use types::{Attachment, NodeId, ServiceMode, ServiceSpec, Task, TaskSpec, TaskState, limits};
+
+use crate::apply::{Refusal, Stamp, born, missing};
+use crate::{Change, Event, Resting, Snapshot};
+
+impl Snapshot {
+    pub(crate) fn apply_survival_change(
+        &mut self,
+        stamp: Stamp,
+        change: &Change,
+        events: &mut Vec<Event>,
+    ) -> Result<(), Refusal> {
+        match change {
+            Change::SetImage(image) => self.set_image(image, events),
+            Change::KeepImage { key, keepers } => self.keep_image(key, keepers, events),
+            Change::RemoveImage(key) => self.remove_image(key, events),
+            Change::AdoptTask { task, spec } => self.adopt_task(stamp, task, spec, events),
+            Change::SettleNode { id, in_use } => self.settle_node(stamp, *id, in_use, events),
+            other => self.apply_network_change(stamp, other, events),
+        }
+    }
+
+    fn adopt_task(
+        &mut self,
+        stamp: Stamp,
+        task: &Task,
+        template: &TaskSpec,
+        events: &mut Vec<Event>,
+    ) -> Result<(), Refusal> {
+        let id = task.service;
+        let old = Arc::clone(self.service(id).ok_or_else(|| missing("service", &id))?);
+        self.check_adoption(task)?;
+        let mut spec = ServiceSpec { task: template.clone(), ..(*old.spec).clone() };
+        // Nodes do not store logins.
+        spec.task.container.registry_auth.clone_from(&old.spec.task.container.registry_auth);
+        spec.check(self.format_level()).map_err(Refusal::Invalid)?;
+        self.check_uses(id, &spec)?;
+        self.check_files(&spec)?;
+        if self.revision(id, task.revision).is_none() {
+            self.add_revision(id, task.revision, &spec);
+        }
+        self.store_task(None, Task { meta: born(stamp), ..task.clone() }, events);
+
+        if task.revision <= old.revision {
+            spec.task.clone_from(&old.spec.task);
+        }
+        if let ServiceMode::Replicated(replicas) = &mut spec.mode {
+            let wanted =
+                self.tasks_of_service(id).filter(|task| task.desired <= TaskState::Running);
+            *replicas =
+                (*replicas).max(wanted.map(|task| task.slot).collect::<BTreeSet<_>>().len() as u64);
+        }
+        if spec.is_stopped() {
+            spec.labels.remove(types::wishes::STOPPED);
+        }
+        self.with_service(stamp, id, events, |service| {
+            service.spec = Arc::new(spec);
+            if task.revision > old.revision {
+                (service.revision, service.update) = (task.revision, None);
+                service.previous = Some(Arc::clone(&old.spec));
+            }
+        })?;
+        self.net.reindex_service(Some(&old), self.services.get(&id).map(|new| &**new));
+        self.release_revision((id, old.revision));
+        Ok(())
+    }
+
+    fn check_adoption(&self, task: &Task) -> Result<(), Refusal> {
+        self.node_of(task).ok_or_else(|| missing("the node of task", &task.id))?;
+        if self.task(task.id).is_some() || self.guest(task.id).is_some() {
+            return Err(Refusal::Exists { what: format!("task {}", task.id) });
+        }
+        if self.task_count() >= limits::TASKS_MAX {
+            return Err(Refusal::Full { what: "tasks", max: limits::TASKS_MAX });
+        }
+        for held in task.held().filter(|held| !held.network.is_predefined()) {
+            self.network(held.network).ok_or_else(|| missing("network", &held.network))?;
+            if let Some(address) =
+                held.addresses().find(|one| self.holder(held.network, *one).is_some())
+            {
+                return Err(Refusal::Taken {
+                    what: format!("address {address}"),
+                    by: "another task or service".into(),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    fn settle_node(
+        &mut self,
+        stamp: Stamp,
+        id: NodeId,
+        in_use: &[Attachment],
+        events: &mut Vec<Event>,
+    ) -> Result<(), Refusal> {
+        for held in in_use {
+            for address in held.addresses() {
+                self.net.rest(
+                    Resting::Address(held.network, address),
+                    stamp.time + limits::NODE_ORPHAN_PERIOD,
+                );
+            }
+        }
+        self.with_cluster(stamp, events, |cluster| {
+            cluster
+                .restored
+                .iter_mut()
+                .for_each(|restored| restored.awaited.retain(|node| *node != id));
+        })
+    }
+}

@@ -1,0 +1,106 @@
+//! Managers that were restored from a file, and this node's tasks that they may not know.
+//!
+//! Owns: the incarnation that the node follows, and the list of those tasks.
+//! Does not know: which of them are adopted.
+//! Invariant: a task from before a restore goes on until the managers name it or dismiss it.
+
+use std::collections::BTreeMap;
+
+use lifecycle::DesiredTask;
+use ports::network::Network;
+use ports::runtime::Runtime;
+use ports::{Clock, SessionDialer};
+use types::{TaskId, TaskState};
+use wire::v1::node_message::Message as Out;
+use wire::v1::{self, ManagerMessage, NodeMessage};
+
+use super::Agent;
+use crate::db::{Batch, DbError};
+use crate::logs::LogUplink;
+
+impl<R, N, C, D> Agent<R, N, C, D>
+where
+    R: Runtime,
+    N: Network,
+    C: Clock,
+    D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
+{
+    /// Takes the welcome; the session ends if the managers are not those that this node follows.
+    pub(super) fn follow(&mut self, welcome: v1::Welcome) -> Result<(), DbError> {
+        let (epoch, is_other) = (self.stored.epoch, welcome.incarnation != self.stored.incarnation);
+        // An older release on this node may have followed the epoch without noting its incarnation.
+        let is_bound = self.stored.incarnation != 0 && welcome.epoch == epoch;
+        if is_other && (welcome.epoch < epoch || is_bound) {
+            tracing::warn!("managers refused: this node follows another restore of the swarm");
+            self.hang_up("managers of another incarnation");
+            return Ok(());
+        }
+        if is_other {
+            let runs = DesiredTask::Desired(TaskState::Running);
+            let wanted = self.tasks.iter().filter(|(_, task)| *task.wanted.borrow() == runs);
+            self.stored.survivors = wanted.map(|(id, _)| wire::bytes_of(id.0)).collect();
+            (self.stored.epoch, self.stored.index) = (welcome.epoch, 0);
+            self.stored.incarnation = welcome.incarnation;
+            self.db.write(&Batch { node: Some(self.stored.clone()), ..Batch::default() })?;
+        }
+        self.welcomed(welcome);
+        if welcome.incarnation != 0 {
+            self.report_survivors();
+        }
+        Ok(())
+    }
+
+    pub(super) fn survivors(&self) -> impl Iterator<Item = TaskId> {
+        self.stored.survivors.iter().filter_map(|id| TaskId::from_bytes(id))
+    }
+
+    pub(super) fn is_survivor(&self, task: TaskId) -> bool {
+        self.survivors().any(|id| id == task)
+    }
+
+    fn report_survivors(&mut self) {
+        let (mut revisions, mut tasks) = (BTreeMap::new(), Vec::new());
+        for task in self.survivors().filter_map(|id| self.tasks.get(&id)) {
+            revisions
+                .extend(task.stored.revision.iter().map(|one| ((&one.service, one.revision), one)));
+            tasks.push(v1::Survivor {
+                assignment: task.stored.assignment.clone(),
+                status: Some((&task.status).into()),
+            });
+        }
+        let revisions = revisions.into_values().cloned().collect();
+        self.send(Out::Survivors(v1::Survivors { revisions, tasks }));
+    }
+
+    /// Tasks that the managers name are ordinary ones from then on.
+    pub(super) fn confirm_survivors(&mut self, named: &[TaskId], batch: &mut Batch) {
+        let confirmed: Vec<TaskId> = self.survivors().filter(|id| named.contains(id)).collect();
+        // Reports of a task are passed over until it is adopted.
+        self.unreported.extend(
+            confirmed.iter().filter_map(|id| Some((*id, self.tasks.get(id)?.status.clone()))),
+        );
+        self.drop_survivors(&confirmed, batch);
+    }
+
+    /// Tells the managers if a batch of the task loops concerns a survivor.
+    pub(super) fn note_survivors(&mut self, batch: &mut Batch) {
+        if batch.put.iter().map(|(id, _)| id).chain(&batch.delete).any(|id| self.is_survivor(*id)) {
+            self.drop_survivors(&batch.delete.clone(), batch);
+            self.report_survivors();
+        }
+    }
+
+    fn drop_survivors(&mut self, tasks: &[TaskId], batch: &mut Batch) {
+        self.stored
+            .survivors
+            .retain(|id| TaskId::from_bytes(id).is_some_and(|id| !tasks.contains(&id)));
+        batch.node = Some(self.stored.clone());
+    }
+
+    pub(super) fn dismiss(&self, dismissed: &v1::Dismiss) {
+        let ids = self.survivors().filter(|id| dismissed.tasks.contains(&wire::bytes_of(id.0)));
+        for task in ids.filter_map(|id| self.tasks.get(&id)) {
+            task.wanted.send_replace(DesiredTask::Gone);
+        }
+    }
+}

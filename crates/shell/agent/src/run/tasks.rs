@@ -1,0 +1,156 @@
+//! The beginning of task loops: of new tasks, and of those that an earlier daemon had.
+//!
+//! Owns: reading a stored task. Does not know: the session.
+//! Invariant: a container that belongs to no stored task is removed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use base::Millis;
+use lifecycle::Observation;
+use ports::network::Network;
+use ports::runtime::Runtime;
+use ports::{Clock, SessionDialer};
+use tokio::sync::watch;
+use types::{TaskId, TaskSpec};
+use wire::agent_v1::StoredTask;
+use wire::v1::{ManagerMessage, NodeMessage};
+
+use super::{Agent, LocalTask, wanted_of};
+use crate::container::{TaskIdentity, TaskNetworking, scope};
+use crate::db::DbError;
+use crate::listening::Listening;
+use crate::logs::LogUplink;
+use crate::task::{TaskLoop, assigned, observed};
+
+/// Wait before containers are looked for again, when that failed at the start.
+const OBSERVE_RETRY: Millis = Millis::from_secs(1);
+
+impl<R, N, C, D> Agent<R, N, C, D>
+where
+    R: Runtime,
+    N: Network,
+    C: Clock,
+    D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
+{
+    /// Takes up the tasks on record with what is there of them, and removes what belongs to none.
+    pub(super) async fn adopt(
+        &mut self,
+        shutdown: &mut watch::Receiver<bool>,
+    ) -> Result<(), DbError> {
+        let (stored, _) = self.db.load()?;
+        let seen = loop {
+            match self.node.runtime.observe().await {
+                Ok(seen) => break seen,
+                Err(error) => {
+                    tracing::error!(%error, "containers cannot be observed, trying again")
+                }
+            }
+            let at = Millis(self.node.clock.monotonic().0 + OBSERVE_RETRY.0);
+            tokio::select! {
+                biased;
+                _ = shutdown.wait_for(|stop| *stop) => return Ok(()),
+                () = self.node.clock.sleep_until(at) => {}
+            }
+        };
+        let mut found: BTreeMap<String, Observation> =
+            seen.into_iter().map(|one| (one.id, observed(&one.state))).collect();
+        for task in stored {
+            let Some(id) = task.assignment.as_ref().and_then(|a| TaskId::from_bytes(&a.task))
+            else {
+                continue;
+            };
+            let observed = found.remove(&id.to_string()).unwrap_or(Observation::Absent);
+            self.start_task(id, task, observed);
+        }
+        for id in found.into_keys() {
+            tracing::warn!(container.id = id, "container of no task, removed");
+            if let Err(error) = self.node.runtime.remove(&id).await {
+                tracing::warn!(container.id = id, %error, "container of no task was not removed");
+            }
+        }
+        self.detach_strangers().await;
+        Ok(())
+    }
+
+    async fn detach_strangers(&mut self) {
+        let attached = self.node.network.observe().await.unwrap_or_default();
+        for id in attached {
+            let known = id.parse().is_ok_and(|id: TaskId| self.tasks.contains_key(&id));
+            if !known && let Err(error) = self.node.network.detach(&id).await {
+                tracing::warn!(task.id = id, %error, "network of no task could not be removed");
+            }
+        }
+    }
+
+    /// Begins a task's loop.
+    pub(super) fn start_task(&mut self, id: TaskId, stored: StoredTask, observed: Observation) {
+        let (Some(assignment), Some(revision)) = (&stored.assignment, &stored.revision) else {
+            tracing::error!(task.id = %id, "task without a template passed over");
+            return;
+        };
+        let spec = revision.spec.clone().unwrap_or_default();
+        let (service, mut spec) = match (wire::id(&assignment.service, "service"), spec.try_into())
+        {
+            (Ok(service), Ok(spec)) => (service, TaskSpec::clone(&spec)),
+            (Err(fault), _) | (_, Err(fault)) => {
+                tracing::error!(task.id = %id, %fault, "task that makes no sense passed over");
+                return;
+            }
+        };
+        let identity = TaskIdentity {
+            id,
+            service,
+            service_name: revision.service_name.clone(),
+            slot: types::Slot::from_number(assignment.slot),
+            node: self.node_id,
+            node_name: self.hostname.clone(),
+            host_name: host_name().unwrap_or_else(|| self.hostname.clone()),
+        };
+        let platform = self.description.borrow().platform.clone();
+        let scope = scope(&identity, revision.service_labels.clone(), &platform);
+        let refused = scope.fill(&mut spec.container).err();
+        let spec = Arc::new(spec);
+        let status = stored.status.clone().and_then(|status| status.try_into().ok());
+        let status = status.unwrap_or_else(|| assigned(self.node.clock.now()));
+        let network = match TaskNetworking::new(&identity, &spec, assignment.network.as_ref()) {
+            Ok(network) => network,
+            Err(fault) => {
+                tracing::error!(task.id = %id, %fault, "task that makes no sense passed over");
+                return;
+            }
+        };
+        let wanted = wanted_of(assignment.desired);
+        let (tx, rx) = watch::channel(wanted);
+        // What it refers to came before it, in this session or in the one to come.
+        let number = self.network_maps.max(1);
+        let (connect, connected) = watch::channel((number, network.container.connected.clone()));
+        self.loops.spawn(
+            TaskLoop {
+                node: Arc::clone(&self.node),
+                identity,
+                spec,
+                status: status.clone(),
+                observed,
+                network,
+                listening: Listening::new(assignment.network.as_ref()),
+                network_map: (number, self.carried.clone()),
+                wanted: rx,
+                connected,
+                unconnected: None,
+                scope,
+                refused,
+                data_files: self.data_files.subscribe(),
+                given: Vec::new(),
+                answered: self.answered.subscribe(),
+                claims: wire::names_from_wire(assignment.claims.clone()),
+            }
+            .run(),
+        );
+        self.tasks.insert(id, LocalTask { stored, status, wanted: tx, connected: connect });
+    }
+}
+
+fn host_name() -> Option<String> {
+    std::fs::read_to_string("/proc/sys/kernel/hostname").ok().map(|name| name.trim().to_owned())
+}

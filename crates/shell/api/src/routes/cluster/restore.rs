@@ -1,0 +1,80 @@
+//! `/shoal/swarm`: the cluster's file, its restore, and the tasks that it does not know.
+//!
+//! Owns: reading these requests. Does not know: the file's format.
+//! Invariant: the file's key travels in a header, which no log shows.
+
+use std::sync::Arc;
+
+use engine::{Answer, ApiRequest};
+use http_body_util::{BodyExt, Limited};
+use manager::Turn;
+use membership::{JoinOptions, Node};
+use serde_json::{Value, json};
+use types::{Availability, Fault};
+
+use crate::routes::finish;
+use crate::routes::node::membership::check_addresses;
+
+/// Several times the state of the largest cluster.
+const FILE_BYTES_MAX: usize = 2 << 30;
+
+fn key(request: &ApiRequest) -> String {
+    let header = request.headers().get("shoal-backup-key");
+    header.and_then(|key| key.to_str().ok()).unwrap_or_default().to_owned()
+}
+
+pub(crate) async fn backup(turn: Turn, request: ApiRequest) -> Answer {
+    let key = key(&request);
+    let file = membership::export_cluster(&turn.api, &key).await?;
+    Ok(engine::stream(
+        "application/octet-stream",
+        futures::stream::iter([std::io::Result::Ok(file.into())]),
+    ))
+}
+
+pub(crate) async fn restore(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let query = &request.query;
+    let availability = Availability::from_name(query.get("availability"))
+        .ok_or_else(|| Fault::invalid("availability", "write active, pause or drain"))?;
+    let options = JoinOptions {
+        token: key(&request),
+        remotes: Vec::new(),
+        listen_addr: query.get("listen-addr").to_owned(),
+        advertise_addr: query.get("advertise-addr").to_owned(),
+        data_path_addr: query.get("data-path-addr").to_owned(),
+        availability,
+    };
+    let file = engine::boxed(Limited::new(request.into_body(), FILE_BYTES_MAX)).collect().await;
+    let file = file.map_err(|error| Fault::invalid("FILE", error.to_string()))?.to_bytes();
+    check_addresses(&options.advertise_addr, &options.data_path_addr)?;
+    let is_known = finish(async move { node.restore(options, file.into()).await }).await?;
+    Ok(engine::json(&json!({ "AddressIsKnown": is_known })))
+}
+
+pub(crate) async fn rejoin(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let address = request.query.get("address").to_owned();
+    finish(async move { node.rejoin(&address).await }).await?;
+    Ok(engine::empty())
+}
+
+pub(crate) async fn unknown(turn: Turn, _: ApiRequest) -> Answer {
+    let view = &turn.view;
+    let shown = |(one, why): (dispatch::Survivor, String)| {
+        let (node, state) =
+            (one.task.node.map(|node| view.node_name(node)), one.task.status.state.name());
+        json!({ "Service": one.service_name, "Node": node, "State": state, "Reason": why })
+    };
+    let tasks: Vec<Value> = turn.unknown_tasks().into_iter().map(shown).collect();
+    let awaited: Vec<String> = view.awaited().iter().map(|node| view.node_name(*node)).collect();
+    Ok(engine::json(&json!({ "Tasks": tasks, "Awaited": awaited })))
+}
+
+pub(crate) async fn adopt(turn: Turn, request: ApiRequest) -> Answer {
+    let id = turn.adopt_service(&request.parameter).await?;
+    Ok(engine::json(&json!({ "ID": id.to_string() })))
+}
+
+pub(crate) async fn remove(turn: Turn, request: ApiRequest) -> Answer {
+    turn.remove_unknown(&request.parameter).await?;
+    Ok(engine::empty())
+}

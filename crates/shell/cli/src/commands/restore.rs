@@ -1,0 +1,174 @@
+//! `shoal swarm backup`, `restore`, `rejoin` and `unknown`, and `shoal service adopt`.
+//!
+//! Owns: the files on the client's side. Does not know: what is in them.
+//! Invariant: a file that is there is replaced by a whole one, whose key is on disk or printed.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum as _;
+use engine::{Body, escaped};
+use http::{HeaderValue, Method, Response};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::swarm::Addresses;
+use super::{print, print_line};
+use crate::client::{Daemon, piece, query, read, request};
+use crate::error::CliError;
+use crate::output::table::align;
+
+const UNKNOWN: &str = "/shoal/swarm/unknown";
+/// Nodes that know the address try it again within this time.
+const ARRIVAL_MAX: Duration = Duration::from_secs(20);
+const ARRIVAL_POLL: Duration = Duration::from_millis(200);
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Backup {
+    /// File with the key; it is made if it does not exist [default: print a new key]
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// File to write
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Restore {
+    /// File with the key [default: ask for it, or read standard input]
+    #[arg(long, value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    #[command(flatten)]
+    addresses: Addresses,
+    /// File that `swarm backup` wrote
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Unknown {
+    tasks: Vec<Value>,
+    awaited: Vec<String>,
+}
+
+pub(super) async fn backup(daemon: &mut Daemon, args: &Backup) -> Result<(), CliError> {
+    if args.key_file.as_ref() == Some(&args.file) {
+        return Err(CliError::usage("--key-file", "name another file than that of the backup"));
+    }
+    // A rename would take the place of a device.
+    if args.file.metadata().is_ok_and(|meta| !meta.is_file()) {
+        return Err(CliError::usage("FILE", "name a regular file"));
+    }
+    let known = args.key_file.as_deref().filter(|path| path.exists());
+    let key = match known {
+        Some(path) => load(path)?,
+        None => pki::UnlockKey::generate()
+            .ok_or_else(|| CliError::failed("no key could be drawn"))?
+            .text()
+            .as_bytes()
+            .to_vec(),
+    };
+    let mut body = send(daemon, "/shoal/swarm/backup", &key, Body::default()).await?.into_body();
+    let mut file = Vec::new();
+    while let Some(piece) = piece(&mut body).await? {
+        file.extend_from_slice(&piece);
+    }
+    match &args.key_file {
+        Some(_) if known.is_some() => {}
+        Some(path) => save(path, &[&key[..], b"\n"].concat())?,
+        None => print_line(format!(
+            "Keep this key apart from the file. It is shown only now:\n\n    {}\n",
+            String::from_utf8_lossy(&key)
+        ))?,
+    }
+    save(&args.file, &file)?;
+    print_line(format!("The swarm is saved in {}.", args.file.display()))
+}
+
+pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), CliError> {
+    let file = load(&args.file)?;
+    let key = match &args.key_file {
+        Some(path) => load(path)?,
+        None => super::login::secret("Enter the key of the file: ")?.into_bytes(),
+    };
+    let (addresses, availability) =
+        (&args.addresses, args.addresses.availability.to_possible_value());
+    let options = query([
+        ("listen-addr", Some(&*addresses.listen_addr)),
+        ("advertise-addr", Some(&*addresses.advertise_addr)),
+        ("data-path-addr", Some(&*addresses.data_path_addr)),
+        ("availability", availability.as_ref().map(|value| value.get_name())),
+    ]);
+    let path = format!("/shoal/swarm/restore?{options}");
+    let answer: Value = read(send(daemon, &path, &key, engine::full(file)).await?).await?;
+    print_line("The swarm is restored: this node is its only manager.")?;
+    let begun = Instant::now();
+    while answer["AddressIsKnown"] == true
+        && begun.elapsed() < ARRIVAL_MAX
+        && !daemon.get::<Unknown>(UNKNOWN).await?.awaited.is_empty()
+    {
+        tokio::time::sleep(ARRIVAL_POLL).await;
+    }
+    unknown(daemon, None).await
+}
+
+pub(super) async fn rejoin(daemon: &mut Daemon, address: &str) -> Result<(), CliError> {
+    daemon.act(Method::POST, &format!("/shoal/swarm/rejoin?address={}", escaped(address))).await?;
+    print_line(format!("This node follows the swarm at {address}."))
+}
+
+pub(super) async fn unknown(daemon: &mut Daemon, remove: Option<&str>) -> Result<(), CliError> {
+    if let Some(service) = remove {
+        daemon.act(Method::DELETE, &format!("{UNKNOWN}/{}", escaped(service))).await?;
+        return print_line(service);
+    }
+    let Unknown { tasks, awaited } = daemon.get(UNKNOWN).await?;
+    if !awaited.is_empty() {
+        print_line(format!(
+            "Not here yet: {}. Run `shoal swarm rejoin ADDRESS` on each.",
+            awaited.join(", ")
+        ))?;
+    }
+    if tasks.is_empty() {
+        return Ok(());
+    }
+    let row = |task: &Value| {
+        ["Service", "Node", "State", "Reason"]
+            .map(|field| task[field].as_str().unwrap_or_default())
+            .join("\t")
+    };
+    let head = "SERVICE\tNODE\tSTATE\tUNKNOWN TO THE SWARM BECAUSE".to_owned();
+    print(&align(&[head].into_iter().chain(tasks.iter().map(row)).collect::<Vec<_>>()))?;
+    eprintln!("They stay until `shoal service adopt NAME` or `shoal swarm unknown --remove NAME`.");
+    Ok(())
+}
+
+pub(super) async fn adopt(daemon: &mut Daemon, service: &str) -> Result<(), CliError> {
+    daemon.act(Method::POST, &format!("{UNKNOWN}/{}/adopt", escaped(service))).await?;
+    eprintln!("Nodes do not store published ports, update settings and logins: set them again.");
+    print_line(service)
+}
+
+async fn send(
+    daemon: &mut Daemon,
+    path: &str,
+    key: &[u8],
+    body: Body,
+) -> Result<Response<Body>, CliError> {
+    let key = HeaderValue::from_bytes(key.trim_ascii())
+        .map_err(|_| CliError::usage("--key-file", "must hold one line, the key"))?;
+    let mut asked = request(Method::POST, path, body)?;
+    asked.headers_mut().insert("shoal-backup-key", key);
+    daemon.send(asked).await
+}
+
+fn load(path: &Path) -> Result<Vec<u8>, CliError> {
+    std::fs::read(path)
+        .map_err(|error| CliError::failed(format!("cannot read {}: {error}", path.display())))
+}
+
+fn save(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
+    pki::write_atomic(path, bytes, 0o600)
+        .map_err(|error| CliError::failed(base::chain(&error).to_string()))
+}

@@ -1,0 +1,86 @@
+//! Tasks that a restore has left unknown, as users list, adopt and remove them.
+//!
+//! Owns: the service that is made of such tasks. Does not know: how nodes keep them.
+//! Invariant: none of them ends unless a user says so.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dispatch::Survivor;
+use state::Change;
+use types::{ErrorCode, Fault, ServiceId, ServiceMode, ServiceSpec, Slot};
+
+use super::Turn;
+
+/// For a node to remove a task, beyond its grace.
+const REMOVAL_MAX: Duration = Duration::from_secs(30);
+
+impl Turn {
+    /// Each with the reason why its service has not adopted it.
+    #[must_use]
+    pub fn unknown_tasks(&self) -> Vec<(Survivor, String)> {
+        let reported = self.api.dispatcher.survivors.borrow().clone();
+        let unknown =
+            reported.into_values().flatten().filter(|one| self.view.task(one.task.id).is_none());
+        unknown
+            .filter_map(|one| one.try_adoption(&mut self.view.clone()).err().map(|why| (one, why)))
+            .collect()
+    }
+
+    fn unknown_of(&self, service: &str) -> Result<Vec<Survivor>, Fault> {
+        let all = self.unknown_tasks().into_iter().map(|(one, _)| one);
+        let mut tasks: Vec<Survivor> = all.filter(|one| one.service_name == service).collect();
+        tasks.sort_by_key(|one| std::cmp::Reverse(one.task.revision));
+        let none = || {
+            Fault::new(ErrorCode::NotFound, format!("no node has an unknown task of {service}"))
+                .hint("`shoal swarm unknown` lists them")
+        };
+        (!tasks.is_empty()).then_some(tasks).ok_or_else(none)
+    }
+
+    /// Takes the unknown tasks of that name into their service, which is made from the newest of
+    /// them if there is none.
+    pub async fn adopt_service(&self, name: &str) -> Result<ServiceId, Fault> {
+        let tasks = self.unknown_of(name)?;
+        let (newest, mut changes) = (&tasks[0], Vec::new());
+        let id = newest.task.service;
+        if self.view.service(id).is_none() {
+            // Each adoption adds its replica.
+            let mode = if newest.task.slot == Slot::Node {
+                ServiceMode::Global
+            } else {
+                ServiceMode::Replicated(0)
+            };
+            let spec = ServiceSpec {
+                name: name.to_owned(),
+                labels: newest.service_labels.clone(),
+                task: (*newest.spec).clone(),
+                mode,
+                ..ServiceSpec::default()
+            };
+            changes.push(Change::CreateService { id, spec: Arc::new(spec) });
+        }
+        changes.extend(tasks.iter().filter(|one| one.task.service == id).map(Survivor::adoption));
+        let hint = format!("deploy it anew, and run `shoal swarm unknown --remove {name}`");
+        self.write(changes).await.map(|_| id).map_err(|fault| fault.hint(hint))
+    }
+
+    /// Stops and removes the unknown tasks of that name.
+    pub async fn remove_unknown(&self, name: &str) -> Result<(), Fault> {
+        let (tasks, dispatcher) = (self.unknown_of(name)?, &self.api.dispatcher);
+        for (node, task) in tasks.iter().filter_map(|one| Some((one.task.node?, one.task.id))) {
+            dispatcher.dismiss(node, task).await;
+        }
+        let mut reported = dispatcher.survivors.subscribe();
+        let gone =
+            reported.wait_for(|known| known.values().flatten().all(|one| one.service_name != name));
+        let limit = tasks[0].spec.container.stop_grace().as_duration() + REMOVAL_MAX;
+        match tokio::time::timeout(limit, gone).await.is_ok() && self.api.is_led_here() {
+            true => Ok(()),
+            false => Err(Fault::new(
+                ErrorCode::TimedOut,
+                format!("not all nodes have removed their tasks of {name} yet"),
+            )),
+        }
+    }
+}

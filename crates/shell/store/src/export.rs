@@ -1,0 +1,95 @@
+//! The whole state in one sealed file: lines of text, an empty line, a salt, and sealed pieces of
+//! a snapshot.
+//!
+//! Owns: that format. Does not know: where the file or its key is kept.
+//! Invariant: each piece is bound to the text and to its place, and the snapshot marks its own end,
+//! so that a file which is changed or cut is refused whole.
+
+use std::io::Write as _;
+
+use base::Timestamp;
+use pki::DataKey;
+use state::Snapshot;
+
+use crate::seal::{FileKey, Purpose, SALT_BYTES, TAG_BYTES, salt};
+
+const MAGIC: &str = "shoal-swarm-backup 1\n";
+const PIECE_BYTES: usize = 1024 * 1024;
+
+#[derive(Debug, thiserror::Error)]
+pub enum ImportError {
+    #[error("it is not a file of `shoal swarm backup`, or one of a newer version")]
+    Format,
+    #[error("the key is not that of this file, or the file is damaged")]
+    Seal,
+    #[error(transparent)]
+    State(#[from] wire::StoredError),
+}
+
+/// The file's bytes; `None` without a cluster, or when the system has no entropy to give.
+#[must_use]
+pub fn export(view: &Snapshot, key: &DataKey, now: Timestamp) -> Option<Vec<u8>> {
+    let (cluster, salt) = (view.cluster()?, salt()?);
+    let managers: Vec<&str> =
+        view.nodes().filter_map(|node| Some(&*node.manager.as_ref()?.address)).collect();
+    let head = format!(
+        "{MAGIC}cluster {}\nepoch {}\ntime {now}\nlevel {}\nmanagers {}\n\n",
+        cluster.id,
+        cluster.epoch,
+        cluster.format_level,
+        managers.join(" ")
+    );
+    let mut clear = Vec::new();
+    wire::encode_snapshot(view, |bytes| clear.write_all(bytes)).ok()?;
+    let key = FileKey::derive(key, &salt, Purpose::Backup);
+    let mut file = [head.as_bytes(), &salt].concat();
+    for (position, piece) in (0..).zip(clear.chunks(PIECE_BYTES)) {
+        let from = file.len();
+        file.extend_from_slice(piece);
+        key.seal(position, head.as_bytes(), &mut file, from);
+    }
+    Some(file)
+}
+
+/// Reads what [`export`] gave.
+///
+/// # Errors
+/// When it is another file, damaged, of another key or of a newer version.
+pub fn import(mut file: Vec<u8>, key: &DataKey) -> Result<Snapshot, ImportError> {
+    let end = file.windows(2).position(|pair| pair == b"\n\n");
+    let end = end.filter(|_| file.starts_with(MAGIC.as_bytes())).ok_or(ImportError::Format)?;
+    let (head, rest) = file.split_at_mut(end + 2);
+    let (salt, sealed) = rest.split_first_chunk_mut::<SALT_BYTES>().ok_or(ImportError::Seal)?;
+    let key = FileKey::derive(key, salt, Purpose::Backup);
+    let mut clear = Vec::with_capacity(sealed.len());
+    for (position, piece) in (0..).zip(sealed.chunks_mut(PIECE_BYTES + TAG_BYTES)) {
+        clear.extend_from_slice(key.open(position, head, piece).ok_or(ImportError::Seal)?);
+    }
+    Ok(wire::decode_snapshot(&mut clear.as_slice())?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_comes_back_whole_or_not_at_all() {
+        let view = testkit::fixture("node a ready\nservice confidential replicas=1").view;
+        let key = DataKey::from_bytes([7; 32]);
+        let file = export(&view, &key, Timestamp(1)).unwrap();
+        assert!(!String::from_utf8_lossy(&file).contains("confidential"));
+        assert_eq!(import(file.clone(), &key).unwrap(), view);
+        assert!(matches!(
+            import(file.clone(), &DataKey::from_bytes([8; 32])),
+            Err(ImportError::Seal)
+        ));
+        for at in 0..file.len() {
+            let mut bent = file.clone();
+            bent[at] ^= 1;
+            assert!(
+                import(bent, &key).is_err() && import(file[..at].to_vec(), &key).is_err(),
+                "{at}"
+            );
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Changes about tasks and data that outlive a host, as they are stored.
+//!
+//! Owns: their conversions. Invariant: what goes out and comes back is the same.
+
+use std::sync::Arc;
+
+use state::Change;
+use types::Fault;
+
+use super::{needed, network};
+use crate::store_v1 as form;
+use crate::store_v1::change::Change as Form;
+use crate::{bytes_of, id};
+
+pub(super) fn change_to_wire(change: &Change) -> Form {
+    match change {
+        Change::AdoptTask { task, spec } => Form::AdoptTask(form::AdoptTask {
+            task: Some(task.as_ref().into()),
+            spec: Some(spec.as_ref().into()),
+        }),
+        Change::SettleNode { id, in_use } => Form::SettleNode(form::SettleNode {
+            id: bytes_of(id.0),
+            in_use: in_use.iter().map(Into::into).collect(),
+        }),
+        other => network::change_to_wire(other),
+    }
+}
+
+pub(super) fn change_from_wire(form: Form) -> Result<Change, Fault> {
+    Ok(match form {
+        Form::AdoptTask(f) => Change::AdoptTask {
+            task: Box::new(needed(f.task, "task")?),
+            spec: Arc::new(needed(f.spec, "spec")?),
+        },
+        Form::SettleNode(f) => Change::SettleNode {
+            id: id(&f.id, "id")?,
+            in_use: f.in_use.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
+        },
+        other => network::change_from_wire(other)?,
+    })
+}

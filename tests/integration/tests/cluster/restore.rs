@@ -1,0 +1,133 @@
+//! All managers are lost, and the cluster comes back from one file.
+
+use integration::{Answer, Host, IMAGE, Lab, SHORT, booted, containers, load_image, wait_until};
+
+use crate::shared_images::run;
+
+const SERVICES: &str = "service ls --format {{.ID}}/{{.Name}}/{{.Replicas}}/{{.Image}}/{{.Ports}}";
+
+/// A manager without tasks and a worker; the other hosts are in no cluster.
+fn cluster(hosts: usize) -> Lab {
+    let lab = booted(hosts).unwrap();
+    let first = lab.host(1);
+    run(first, &format!("swarm init --availability drain --advertise-addr {}", first.address()));
+    lab.host(2).join(first, "worker").unwrap();
+    load_image(&lab).unwrap();
+    lab
+}
+
+fn backup(lab: &Lab, host: &Host) {
+    run(host, &format!("swarm backup --key-file {0}/key {0}/file", lab.folder().display()));
+}
+
+fn restore(lab: &Lab, host: &Host) -> Answer {
+    let line = format!(
+        "swarm restore --availability drain --advertise-addr {1} --key-file {0}/key {0}/file",
+        lab.folder().display(),
+        host.address()
+    );
+    host.shoal(&line.split(' ').collect::<Vec<_>>()).unwrap()
+}
+
+fn wait_for_services(host: &Host, wanted: &str) {
+    wait_until("the services of before", SHORT, || {
+        let listed = run(host, SERVICES);
+        anyhow::ensure!(listed == wanted, "{listed}\n{wanted}\n{}", run(host, "swarm unknown"));
+        Ok(true)
+    })
+    .unwrap();
+}
+
+#[test]
+fn nodes_come_back_by_themselves_and_nothing_newer_than_the_file_ends() {
+    let lab = cluster(3);
+    let (manager, worker, newer) = (lab.host(1), lab.host(2), lab.host(3));
+    run(manager, "secret create word /etc/passwd");
+    run(manager, &format!("service create -q --name web --secret word -p 8080:80 {IMAGE}"));
+    run(manager, &format!("service create -q --name changed {IMAGE}"));
+    backup(&lab, manager);
+    newer.join(manager, "worker").unwrap();
+    run(manager, "service update -q --env-add AFTER=file changed");
+    run(manager, "service scale web=3");
+    run(manager, &format!("service create -q --name later --replicas 2 {IMAGE}"));
+    let running = || [worker, newer].map(|host| containers(host).unwrap());
+    let (services, before) = (run(manager, SERVICES), running());
+    run(manager, &format!("service create -q --name unwanted {IMAGE}"));
+
+    manager.kill().unwrap();
+    std::fs::remove_dir_all(manager.data_dir().join("swarm")).unwrap();
+    manager.start().unwrap();
+    let said = restore(&lab, manager).ok().unwrap();
+    assert!(said.contains("later") && said.contains("not in the file"), "{said}");
+    // The node remembers them through a restart.
+    worker.kill().unwrap();
+    worker.start().unwrap();
+    run(worker, &format!("swarm rejoin {}", manager.address()));
+    wait_until("three unknown tasks", SHORT, || {
+        Ok(run(manager, "swarm unknown").matches("running").count() == 3)
+    })
+    .unwrap();
+    run(manager, "swarm unknown --remove unwanted");
+    run(manager, "service adopt later");
+    wait_for_services(manager, &services);
+    assert!(run(manager, "service inspect changed").contains("AFTER=file"));
+    wait_until("the port", SHORT, || manager.ask(newer.port_v4(8080)).map(|_| true)).unwrap();
+    assert_eq!((running(), run(manager, "swarm unknown")), (before.clone(), String::new()));
+
+    manager.kill().unwrap();
+    manager.start().unwrap();
+    run(manager, "service scale web=4");
+    assert!(running().iter().zip(&before).all(|(now, before)| now.is_superset(before)));
+}
+
+#[test]
+fn a_node_follows_only_one_of_two_restores() {
+    let lab = cluster(4);
+    let [old, worker, first, follower] = [1, 2, 3, 4].map(|number| lab.host(number));
+    run(old, &format!("service create -q --name web {IMAGE}"));
+    follower.join(old, "manager").unwrap();
+    backup(&lab, follower);
+    let (services, before) = (run(old, SERVICES), containers(worker).unwrap());
+    assert!(restore(&lab, first).failure().unwrap().contains("the swarm has a leader"));
+    assert!(restore(&lab, worker).failure().unwrap().contains("already part of a swarm"));
+    for host in [old, follower] {
+        host.kill().unwrap();
+    }
+    assert!(restore(&lab, first).ok().unwrap().contains("Not here yet: h2"));
+    run(worker, &format!("swarm rejoin {}", first.address()));
+    wait_for_services(first, &services);
+
+    std::fs::remove_dir_all(old.data_dir().join("swarm")).unwrap();
+    old.start().unwrap();
+    let second = format!("{}:2400", old.address());
+    run(
+        old,
+        &format!(
+            "swarm restore --listen-addr {second} --advertise-addr {second} --key-file {0}/key {0}/file",
+            lab.folder().display()
+        ),
+    );
+    let refused = worker.shoal(&["swarm", "rejoin", &second]).unwrap().failure().unwrap();
+    assert!(refused.contains("follows the leader at"), "{refused}");
+
+    // A third one at the very address that the worker calls.
+    first.kill().unwrap();
+    std::fs::remove_dir_all(first.data_dir().join("swarm")).unwrap();
+    first.start().unwrap();
+    restore(&lab, first).ok().unwrap();
+    wait_until("a refusal", SHORT, || Ok(first.log().contains("it follows other managers")))
+        .unwrap();
+    run(worker, &format!("swarm rejoin {}", first.address()));
+    wait_until("the worker", SHORT, || Ok(run(first, "swarm unknown").is_empty())).unwrap();
+    assert_eq!(containers(worker).unwrap(), before);
+
+    // A manager that was not lost after all comes as a worker, and can be promoted.
+    follower.start().unwrap();
+    run(follower, &format!("swarm rejoin {}", first.address()));
+    wait_until("a worker", SHORT, || {
+        Ok(follower.shoal(&["node", "ls"])?.err.contains("Worker nodes"))
+    })
+    .unwrap();
+    run(first, "node promote h4");
+    wait_until("two managers", SHORT, || Ok(run(first, "node ls").contains("Reachable"))).unwrap();
+}
