@@ -85,6 +85,7 @@ async fn of_manager(cluster: ClusterApi) -> Result<ManagerFacts, Unavailable> {
             commit: latency(&latencies.commit),
             placement: latency(&latencies.placement),
             assignment: latency(&latencies.assignment),
+            volumes: if cluster.is_led_here() { volumes(&cluster) } else { Vec::new() },
             ..ManagerFacts::default()
         };
         for node in view.nodes() {
@@ -96,6 +97,25 @@ async fn of_manager(cluster: ClusterApi) -> Result<ManagerFacts, Unavailable> {
         facts
     });
     counted.await.map_err(|error| Unavailable(error.to_string()))
+}
+
+fn volumes(cluster: &ClusterApi) -> Vec<metrics::VolumeFacts> {
+    let (view, all) = (cluster.snapshot(), cluster.volumes().into_iter());
+    all.filter(|(one, _)| one.followed || one.copied || one.backup_target.is_some())
+        .map(|(one, home)| {
+            let round = home.and_then(|home| Some((home.pause?.0, home.round_bytes)));
+            metrics::VolumeFacts {
+                loss: view.volume(&one.name).and_then(|volume| Some(volume.arrival?.loss?.0)),
+                name: one.name,
+                node: one.node,
+                copy_age: one.copy_age_ms,
+                backup_age: one.backup_age_ms,
+                pause: round.map(|(pause, _)| pause),
+                round_bytes: round.map(|(_, bytes)| bytes),
+                has_status: !one.status.is_empty(),
+            }
+        })
+        .collect()
 }
 
 fn latency(histogram: &Histogram) -> Latency {

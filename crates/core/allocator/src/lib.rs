@@ -81,7 +81,7 @@ impl Decider for Allocator {
             }
             // An address may have become free.
             Event::Guest(_) => dirty.extend(waiting_services(view)),
-            Event::Node(_) | Event::Data(_) | Event::Images => {}
+            Event::Node(_) | Event::Data(_) | Event::Images | Event::Volume(_) => {}
         }
     }
 

@@ -84,7 +84,7 @@ impl NetworkMap {
             Event::Node(id) => self.refresh_node(view, *id),
             Event::Task { task, .. } | Event::Guest(task) => self.refresh_task(view, *task),
             Event::Cluster => self.refresh_cluster(view),
-            Event::Data(_) | Event::Images => {}
+            Event::Data(_) | Event::Images | Event::Volume(_) => {}
         }
     }
 

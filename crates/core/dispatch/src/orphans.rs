@@ -46,6 +46,7 @@ impl Decider for Orphans {
             | Event::Data(_)
             | Event::Guest(_)
             | Event::Images
+            | Event::Volume(_)
             | Event::Cluster => None,
         };
         dirty.extend(node.filter(|node| is_silent(view, *node)));

@@ -19,6 +19,7 @@ mod restart;
 mod slots;
 mod turn;
 mod update;
+mod volumes;
 mod waits;
 mod wanted;
 
@@ -61,6 +62,7 @@ impl Decider for Orchestrator {
                 };
                 dirty.extend(view.services().filter(minds).map(|service| service.id));
             }
+            Event::Volume(service) => dirty.extend(*service),
             Event::Cluster => Self::mark_all(view, dirty),
             Event::Network(_) | Event::Data(_) | Event::Guest(_) | Event::Images => {}
         }

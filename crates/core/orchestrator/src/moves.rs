@@ -100,7 +100,10 @@ pub(crate) fn decide_balance(turn: &mut Turn<'_>, kept: &KeptSlots<'_>) {
             break;
         };
         let Some(slot) = crowds.get_mut(&node).and_then(Vec::pop) else { break };
-        if !pace.replace(turn, slot) {
+        // Its volume moves for the balance, and takes the task along.
+        let follows =
+            slot.current().is_some_and(|task| turn.view.volumes_of(task).next().is_some());
+        if follows || !pace.replace(turn, slot) {
             break;
         }
         left -= 1;

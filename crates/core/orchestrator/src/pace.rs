@@ -33,6 +33,9 @@ impl Pace {
         if self.left == 0 || turn.is_told(current.id) || turn.is_created(slot.key) {
             return false;
         }
+        if crate::volumes::leaves_with_volume(turn, current) {
+            return false;
+        }
         self.left -= 1;
         let first = self.order == UpdateOrder::StartFirst && slot.may_run();
         match first {

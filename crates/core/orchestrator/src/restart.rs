@@ -12,7 +12,7 @@ use crate::slots::{SlotView, steady_from};
 use crate::turn::Turn;
 use crate::update;
 use crate::wanted::is_displaced;
-use crate::{away, fence};
+use crate::{away, fence, volumes};
 
 /// A run this long ends a series of failures.
 const STABLE_RUN: Millis = Millis::from_secs(60);
@@ -26,6 +26,9 @@ const STOP_WAIT_MAX: Millis = Millis::from_secs(60);
 
 pub(crate) fn decide_slot(turn: &mut Turn<'_>, slot: &SlotView<'_>) {
     let Some(current) = slot.current() else { return };
+    if volumes::decide_parted(turn, slot, current) {
+        return;
+    }
     decide_surplus(turn, slot, current);
     let revision = turn.view.revision(current.service, current.revision);
     let revision = revision.map_or(turn.revision, |revision| revision);
@@ -34,7 +37,10 @@ pub(crate) fn decide_slot(turn: &mut Turn<'_>, slot: &SlotView<'_>) {
         turn.desire(current, TaskState::Shutdown);
     } else if current.status.state.is_terminal() {
         decide_ended(turn, slot, current);
-    } else if replicated && is_displaced(turn.view, current.node, revision) {
+    } else if replicated
+        && is_displaced(turn.view, current.node, revision)
+        && !volumes::leaves_with_volume(turn, current)
+    {
         let name = &turn.service.spec.name;
         let text = format!("{name} task {} leaves its node", current.id);
         let is_replaced = match away::may_return(turn, current) {

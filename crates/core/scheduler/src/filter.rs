@@ -22,7 +22,7 @@ pub(crate) struct AllowedNodes {
 }
 
 /// How many nodes fail which filter.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Misses {
     pub not_ready: usize,
     pub resources: usize,
@@ -31,6 +31,8 @@ pub(crate) struct Misses {
     pub devices: usize,
     pub host_ports: usize,
     pub max_replicas: usize,
+    /// In words: the volume that leaves no choice.
+    pub volume: Option<String>,
 }
 
 impl Misses {
@@ -39,6 +41,7 @@ impl Misses {
         let nodes =
             |count: usize| if count == 1 { "1 node".into() } else { format!("{count} nodes") };
         let parts: Vec<String> = [
+            (usize::from(self.volume.is_some()), self.volume.clone().unwrap_or_default()),
             (self.not_ready, format!("{} not available for new tasks", nodes(self.not_ready))),
             (self.resources, format!("insufficient resources on {}", nodes(self.resources))),
             (

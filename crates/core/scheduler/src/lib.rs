@@ -12,6 +12,7 @@ mod nodes;
 mod place;
 mod ports;
 mod reason;
+mod volumes;
 
 #[cfg(test)]
 mod tests;
@@ -44,7 +45,7 @@ impl Decider for Scheduler {
 
     fn mark(view: &Snapshot, event: &Event, dirty: &mut BTreeSet<()>) {
         let concerns = match event {
-            Event::Node(_) | Event::Service(_) => true,
+            Event::Node(_) | Event::Service(_) | Event::Volume(_) => true,
             // The last one that waited may be gone: then its service's reason goes too.
             Event::Task { service, .. } => {
                 view.pending_count() > 0
@@ -148,6 +149,9 @@ fn decide_group(
     let allowed = filters.of(view, nodes, group.revision, pairs);
     if group.service.spec.mode.is_global() {
         return place::confirm(view, group, nodes, &allowed, taken, pairs);
+    }
+    if view.follows_volumes(group.service) {
+        return volumes::place(view, group, nodes, filters, &allowed, taken, pairs);
     }
     place::spread(view, group, nodes, filters, &allowed, taken, pairs)
 }

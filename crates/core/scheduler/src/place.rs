@@ -109,7 +109,7 @@ pub(crate) fn spread(
         return None;
     }
     let mut tree = plant(view, group, nodes, allowed, &images.has, pairs);
-    let mut misses = allowed.misses;
+    let mut misses = allowed.misses.clone();
     for (done, task) in group.tasks.iter().enumerate() {
         let fits = |rank: Rank| {
             let taken = (&mut *ports, &mut *amounts);

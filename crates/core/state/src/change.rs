@@ -183,6 +183,14 @@ pub enum Change {
     },
     /// Removes a record, unless it has become current again.
     RemoveImage(ImageKey),
+    /// Replaces the record of that name and version; version 0 makes one. From level 3 on.
+    SetVolume(Box<types::Volume>),
+    RemoveVolume {
+        name: String,
+        version: u64,
+    },
+    /// Has no effect once there is one.
+    SetBackupKey(types::Secret),
     /// Takes in a task that began after the file of a restore. Its service takes over a newer
     /// template, and more replicas.
     AdoptTask {
@@ -283,12 +291,16 @@ impl Author {
             | Change::DesireTasks { .. }
             | Change::RemoveTasks(_)
             | Change::SetTally { .. } => self == Self::Orchestrator,
-            Change::AdoptTask { .. } => matches!(self, Self::Api | Self::Dispatch),
+            Change::AdoptTask { .. } | Change::SetVolume(_) => {
+                matches!(self, Self::Api | Self::Dispatch)
+            }
             Change::AssignTasks(_) => self == Self::Scheduler,
             Change::DescribeNode { .. }
             | Change::SetNodeStatus { .. }
             | Change::KeepImage { .. }
             | Change::RemoveImage(_)
+            | Change::RemoveVolume { .. }
+            | Change::SetBackupKey(_)
             | Change::SettleNode { .. }
             | Change::ReportTasks(_) => self == Self::Dispatch,
             Change::RaiseFormatLevel(_)

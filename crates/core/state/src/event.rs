@@ -18,6 +18,8 @@ pub enum Event {
     Guest(TaskId),
     /// The table of shared images.
     Images,
+    /// A volume, once for each service that mounts it.
+    Volume(Option<ServiceId>),
     /// A task, with its service and its node (for a removed one: as they were).
     Task {
         task: TaskId,

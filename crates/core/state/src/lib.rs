@@ -26,6 +26,7 @@ mod restore;
 mod room;
 mod snapshot;
 mod verify;
+mod volumes;
 
 pub use apply::{Refusal, Stamp};
 pub use change::{Author, Change, ChangeSet, Proposal};

@@ -16,8 +16,8 @@ impl Snapshot {
     #[must_use]
     pub fn restored(&self, incarnation: u64, now: Timestamp) -> Self {
         let mut state = self.clone();
-        // Revisions and versions are indexes, and nodes have some that the file does not know: those
-        // of the lost managers, and those of an earlier restore of the same file.
+        // Revisions and versions are indexes, and nodes have some that the file does not know:
+        // those of the lost managers, and those of an earlier restore of the same file.
         state.index = (self.index + (1 << 32)).max(now.0.saturating_mul(10));
         state.time = self.time.max(now);
         let workers = self.nodes().filter(|node| node.role == NodeRole::Worker && node.is_peer());

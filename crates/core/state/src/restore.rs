@@ -85,6 +85,10 @@ impl Restore {
         self.state.images.insert(image);
     }
 
+    pub fn volume(&mut self, volume: types::Volume) {
+        self.state.volumes.insert(volume.name.clone(), Arc::new(volume));
+    }
+
     pub fn tally(&mut self, service: ServiceId, slot: SlotKey, tally: Tally) {
         self.state.tallies.insert((service, slot), Arc::new(tally));
     }

@@ -24,6 +24,7 @@ fn is_remedy(view: &Snapshot, change: &Change) -> bool {
         Change::RemoveService(_)
         | Change::RemoveNetwork(_)
         | Change::RemoveNode(_)
+        | Change::SetVolume(_)
         | Change::DesireTasks { .. }
         | Change::DisconnectTask { .. } => true,
         Change::SetImage(image) => !image.is_current,

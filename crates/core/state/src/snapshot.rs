@@ -43,6 +43,7 @@ pub struct Snapshot {
     pub(crate) data: OrdMap<DataId, Arc<DataFile>>,
     pub(crate) data_names: OrdMap<(DataKind, Arc<str>), DataId>,
     pub(crate) images: crate::ImageTable,
+    pub(crate) volumes: OrdMap<String, Arc<types::Volume>>,
 }
 
 impl Snapshot {

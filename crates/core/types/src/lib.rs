@@ -38,6 +38,7 @@ mod size;
 mod spec;
 mod task;
 mod volume;
+mod volume_mounts;
 pub mod volume_policy;
 pub mod wishes;
 

@@ -76,6 +76,8 @@ pub const SHARED_IMAGES_MAX: usize = 10_000;
 pub const IMAGE_KEEPERS: usize = 2;
 /// The first format level whose nodes send data to each other.
 pub const PEERS_LEVEL: u32 = 3;
+/// Volumes in the report of one node; it is sent up to once a second.
+pub const REPORTED_VOLUMES_MAX: usize = 10_000;
 /// After a restore no task is made or ended for so long, unless all workers have come.
 pub const SETTLING: Millis = Millis::from_secs(60);
 /// A worker counts as down so long after a restore: somebody may have to give it the new address.

@@ -15,6 +15,7 @@ mod logs;
 mod run;
 mod session;
 mod task;
+mod volumes;
 
 pub use db::networks::NetworkDb;
 pub use db::{DbError, TaskDb};
@@ -22,3 +23,4 @@ pub use dial::GrpcDialer;
 pub use images::{ImageLinks, ImageProvider, SharedImages, pull};
 pub use logs::LogUplink;
 pub use run::{Agent, AgentHandle, Call, NodeOrders, Options, PathLinks};
+pub use volumes::VolumeEnds;

@@ -15,6 +15,7 @@ mod orders;
 mod survivors;
 mod tasks;
 mod upload;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,6 +57,8 @@ struct LocalTask {
     status: TaskStatus,
     wanted: watch::Sender<DesiredTask>,
     connected: watch::Sender<ConnectionUpdate>,
+    /// Names of its volumes.
+    mounted: Vec<String>,
 }
 
 enum Connection {
@@ -117,6 +120,7 @@ pub struct Agent<R, N, C, D> {
     /// Secrets and configs.
     data_files: watch::Sender<DataFiles>,
     calls: mpsc::Sender<Call>,
+    volumes: volumes::Volumes,
 }
 
 enum Cause {
@@ -128,6 +132,7 @@ enum Cause {
     Described,
     Conditions,
     Uploaded,
+    Volumes,
     Checked(Option<CheckResult>),
 }
 
@@ -168,6 +173,7 @@ where
             true => options.hostname,
             false => stored.name.clone(),
         };
+        let (volumes, ends) = volumes::Volumes::new(&stored.volumes);
         let agent = Self {
             node,
             dialer: Arc::new(options.dialer),
@@ -196,8 +202,9 @@ where
             checks: Checks::new(),
             data_files: watch::Sender::new(DataFiles::default()),
             calls: options.calls,
+            volumes,
         };
-        Ok((agent, AgentHandle { orders: orders_rx }))
+        Ok((agent, AgentHandle { orders: orders_rx, volumes: ends }))
     }
 
     /// Adopts what runs, then serves until shutdown. Containers go on when this returns.
@@ -205,6 +212,7 @@ where
     /// # Errors
     /// When the node's own record cannot be read or written.
     pub async fn run(mut self, mut shutdown: watch::Receiver<bool>) -> Result<(), DbError> {
+        self.follow_volumes();
         self.adopt(&mut shutdown).await?;
         loop {
             let at = self.next_timer();
@@ -216,6 +224,7 @@ where
                 cause = next_of(&mut self.connection) => cause,
                 Ok(()) = self.description.changed() => Cause::Described,
                 Ok(()) = self.conditions.changed() => Cause::Conditions,
+                () = self.volumes.changed(&clock) => Cause::Volumes,
                 Some(_) = self.upload_tasks.join_next() => Cause::Uploaded,
                 Some(done) = self.checks.join_next() => Cause::Checked(done.ok()),
                 () = clock.sleep_until(at) => Cause::Timer,
@@ -228,12 +237,14 @@ where
                 Cause::Message(None) => self.hang_up("closed by the manager"),
                 Cause::Described => self.describe(),
                 Cause::Conditions => self.beat(),
+                Cause::Volumes => {}
                 Cause::Uploaded => self.uploads.retain(|_, upload| !upload.is_finished()),
                 Cause::Checked(done) => done.into_iter().for_each(|done| self.checked(done)),
                 Cause::Timer => self.on_timer(),
             }
             while self.loops.try_join_next().is_some() {}
             self.report();
+            self.follow_volumes();
         }
     }
 
@@ -322,6 +333,7 @@ where
             incarnation: self.stored.incarnation,
         };
         self.send(Out::Hello(hello));
+        self.volumes.forget_sent();
         // Everything is reported anew: what the last session took may not have been stored.
         self.unreported = self.tasks.iter().map(|(id, task)| (*id, task.status.clone())).collect();
     }
@@ -383,7 +395,11 @@ where
                 let upload = Id::from_bytes(&end.id).and_then(|id| self.uploads.remove(&id));
                 upload.inspect(AbortHandle::abort);
             }
-            Some(In::Heartbeat(answer)) => self.compare_clocks(now, answer.time),
+            Some(In::Heartbeat(answer)) => {
+                self.compare_clocks(now, answer.time);
+                self.volumes.take_leases(&answer);
+            }
+            Some(In::Volumes(orders)) => self.take_volume_orders(orders.orders)?,
             None => {}
         }
         Ok(())

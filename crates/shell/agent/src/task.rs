@@ -4,6 +4,8 @@
 //! Does not know: the session, the database; it reports to the agent's loop.
 //! Invariant: a step that takes long is given up when the task is no longer wanted to run.
 
+mod volumes;
+
 use std::sync::Arc;
 
 use base::{Millis, Timestamp, chain};
@@ -73,6 +75,7 @@ pub(crate) struct TaskLoop<R, N, C> {
     pub answered: watch::Receiver<Option<Millis>>,
     /// Resources with names that are its own.
     pub claims: Claims,
+    pub volumes: crate::volumes::TaskVolumes,
 }
 
 /// Network map update that a running task needs, and the attachments that were added to it.
@@ -102,7 +105,7 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
                 }
                 Step::Prepare => self.prepare().await,
                 Step::Start => self.start().await,
-                Step::Stop => self.stop().await,
+                Step::Stop => self.stop_with_lease().await,
                 Step::Remove => self.remove().await,
                 // A preparation that failed or was cut short may have left a part of itself.
                 Step::Forget => match self.remove().await {
@@ -113,7 +116,7 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
                     }
                 },
                 Step::Wait => {
-                    if !self.wait().await {
+                    if !self.wait_with_lease().await {
                         return;
                     }
                     Outcome::Done
@@ -257,7 +260,7 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
     }
 
     /// Image and network at the same time, then the container.
-    async fn prepare_all(&self) -> Result<ContainerSetup, RuntimeError> {
+    async fn prepare_all(&mut self) -> Result<ContainerSetup, RuntimeError> {
         if let Some(Fault { message, .. }) = &self.refused {
             return Err(RuntimeError::Failed {
                 step: "fill in templates",
@@ -267,6 +270,7 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
         let (image, attached) = tokio::join!(self.image(), self.attach());
         image?;
         let attached = attached?;
+        self.wait_for_volumes().await;
         let hostname = &self.network.container.hostname;
         let (task, spec) = (&self.identity, &self.spec);
         let config = container_config(task, spec, hostname, &self.claims, attached.clone());
@@ -374,6 +378,9 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
                 return Outcome::GivenUp;
             }
             self.prolong(isolated).await;
+        }
+        if !self.take_volumes().await {
+            return Outcome::GivenUp;
         }
         if let Err(error) = self.node.runtime.start(&self.id()).await {
             return Outcome::Failed(error);

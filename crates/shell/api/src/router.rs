@@ -21,6 +21,8 @@ use crate::server::Server;
 pub(crate) enum At {
     /// The node that is asked.
     Here,
+    /// The same, and the leader may ask it too.
+    Node,
     /// The node that has the container.
     Container,
     /// The node that is asked, together with the managers.

@@ -116,6 +116,21 @@ fn of_survival(table: Table) -> Table {
         .on(GET, "/shoal/swarm/unknown", Leader, View, restore::unknown)
         .on(POST, "/shoal/swarm/unknown/{}/adopt", Write, Deploy, restore::adopt)
         .on(DELETE, "/shoal/swarm/unknown/{}", Write, Deploy, restore::remove)
+        .on(GET, "/shoal/volumes", Leader, View, cluster::volumes::list)
+        .on(POST, "/shoal/volumes/{}/move", Write, Deploy, cluster::volumes::relocate)
+        .on(POST, "/shoal/volumes/{}/start", Write, Admin, cluster::volumes::start)
+        .on(POST, "/shoal/volumes/{}/use", Write, Admin, cluster::volumes::use_kept)
+        .on(POST, "/shoal/volumes/{}/backup", Write, Deploy, cluster::volumes::backup)
+        .on(POST, "/shoal/volumes/{}/restore", Write, Admin, cluster::volumes::restore)
+        .on(GET, "/shoal/volumes/{}/backups", Leader, View, cluster::volumes::backups)
+        .on(
+            GET,
+            "/shoal/node/backups/{}",
+            crate::router::At::Node,
+            View,
+            cluster::volumes::backups_here,
+        )
+        .on(GET, "/shoal/backup-key", Read, Admin, cluster::volumes::key)
 }
 
 fn of_containers(table: Table) -> Table {
@@ -188,7 +203,7 @@ mod tests {
         for row in table().rows() {
             let handlers = (row.here.is_some(), row.leader.is_some());
             let expected = match row.at {
-                At::Here => (true, false),
+                At::Here | At::Node => (true, false),
                 At::Read | At::Leader | At::Write => (false, true),
                 At::Both | At::Container => (true, true),
             };

@@ -160,7 +160,7 @@ impl Server {
         let Some(found) = found else { return self.absent(path, request.method()).await };
         access::decide(caller, found.row.right, object_of(&found))?;
         let cluster = match found.row.at {
-            At::Here | At::Both => None,
+            At::Here | At::Node | At::Both => None,
             At::Container => self.elsewhere(path, &found.parameter).await,
             At::Read | At::Leader | At::Write => Some(self.cluster().await?),
         };
@@ -202,7 +202,8 @@ impl Server {
     }
 
     async fn answer_container(&self, found: Option<Found<'_>>, request: Request<Body>) -> Answer {
-        let found = found.filter(|found| found.row.at == At::Container).ok_or_else(not_found)?;
+        let found = found.filter(|found| matches!(found.row.at, At::Container | At::Node));
+        let found = found.ok_or_else(not_found)?;
         let reads = request.method() == Method::GET && found.row.right <= Right::View;
         if !reads && !self.0.remote_exec {
             let name = &self.node().options.hostname;

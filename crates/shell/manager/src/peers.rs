@@ -75,6 +75,25 @@ impl Exchange {
         let mut stream: PeerStream = Box::new(connection);
         let first = timeout(CALL_LIMIT.as_duration(), read_frame(&mut stream, MESSAGE_BYTES_MAX));
         let request = PeerRequest::decode(&*first.await??)?;
+        if let Some(to) = NodeId::from_bytes(&request.node) {
+            // This node's own keeper judges for itself: a follower's copy of the state may be
+            // behind.
+            let is_holder = self
+                .api
+                .snapshot()
+                .volumes()
+                .any(|one| (one.home, one.holder) == (Some(from), Some(to)));
+            return match to == self.node || is_holder {
+                true => self.connect(stream, from, to, String::new()).await,
+                false => {
+                    write_frame(
+                        &mut stream,
+                        &refusal("it holds no volume of this node").encode_to_vec(),
+                    )
+                    .await
+                }
+            };
+        }
         match self.begin_transfer(from, &request).await {
             Ok(transfer) => self.connect(stream, from, transfer.from, request.image).await,
             Err(reply) => write_frame(&mut stream, &reply.encode_to_vec()).await,

@@ -57,7 +57,7 @@ impl InitPlan {
             trust: String::new(),
             succession: None,
             restored: None,
-            backup_key: types::Secret::default(),
+            backup_key: types::Secret(manager::fresh_unlock_key()?),
             format_level: types::limits::FORMAT_LEVEL,
             epoch: 1,
             data_path_port: u32::from(data_path_port),

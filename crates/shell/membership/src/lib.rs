@@ -29,6 +29,7 @@ mod standing;
 mod strayed;
 mod teardown;
 mod udp_ports;
+mod volumes;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -312,11 +313,13 @@ impl Node {
         self.guard(&settings, &managers).await;
         let agent_task = tokio::spawn(agent);
         let (node, orders) = (Arc::clone(self), handle.orders.clone());
+        let volumes = self.keep_volumes(NodeId(tls.identity().node), handle.volumes.clone());
         let keeper = tokio::spawn(async move {
             tokio::join!(
                 keep_membership(Arc::clone(&node), orders),
                 node.keep_guests(),
-                node.keep_images()
+                node.keep_images(),
+                volumes
             );
         });
         Ok(Member { settings, tls, manager, agent: handle, agent_task, stop_agent, keeper })

@@ -32,6 +32,7 @@ const RELAYED_FOR: Duration = Duration::from_secs(600);
 pub(crate) struct Peers {
     /// Nodes that could not be reached directly, and when.
     relayed: Mutex<BTreeMap<NodeId, Instant>>,
+    pub volumes: tokio::sync::watch::Sender<Option<crate::volumes::Keeper>>,
 }
 
 /// A stream to another node.
@@ -134,6 +135,13 @@ impl Node {
             false => None,
         };
         let mut link = PeerLink::new(stream, direct);
+        if call.image.is_empty() {
+            let keeper = self.peers.volumes.borrow().clone().ok_or(io::ErrorKind::NotConnected)?;
+            return keeper
+                .incoming
+                .try_send((from, link.stream))
+                .map_err(|_| io::ErrorKind::WouldBlock.into());
+        }
         self.send_image(&call.image, &mut link.stream).await
     }
 

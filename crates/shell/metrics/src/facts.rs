@@ -51,6 +51,23 @@ pub struct ManagerFacts {
     pub commit: Latency,
     pub placement: Latency,
     pub assignment: Latency,
+    /// Only the leader knows them.
+    pub volumes: Vec<VolumeFacts>,
+}
+
+/// A volume of the cluster. Times are milliseconds.
+#[derive(Clone, Debug, Default)]
+pub struct VolumeFacts {
+    pub name: String,
+    pub node: String,
+    pub copy_age: Option<u64>,
+    pub backup_age: Option<u64>,
+    pub pause: Option<u64>,
+    pub round_bytes: Option<u64>,
+    /// Bound of the writes that its last failover lost.
+    pub loss: Option<u64>,
+    /// `volume ls` has something to say about it.
+    pub has_status: bool,
 }
 
 /// Counts of times since the manager began.

@@ -11,6 +11,7 @@ mod text;
 
 pub use facts::{
     BuildFacts, EncryptionFacts, Facts, Latency, ManagerFacts, MemberFacts, PeerFacts, TunnelFacts,
+    VolumeFacts,
 };
 pub use server::{Server, Unavailable};
 pub use text::{Format, text};

@@ -17,6 +17,7 @@ use types::{NodeState, TaskState};
 
 use crate::facts::{
     BuildFacts, EncryptionFacts, Facts, ManagerFacts, MemberFacts, PeerFacts, TunnelFacts,
+    VolumeFacts,
 };
 
 /// How it is written.
@@ -131,7 +132,48 @@ impl Writer<'_> {
         self.gauge("swarm_manager_secrets_total", help, facts.secrets)?;
         let help = "The number of configs in the cluster object store";
         self.gauge("swarm_manager_configs_total", help, facts.configs)?;
+        self.volumes(&facts.volumes)?;
         self.latencies(facts)
+    }
+
+    fn volumes(&mut self, volumes: &[VolumeFacts]) -> fmt::Result {
+        type Figure = fn(&VolumeFacts) -> Option<u64>;
+        let samples = |figure: Figure| {
+            volumes.iter().filter_map(move |one| {
+                Some((vec![("volume", one.name.clone()), ("node", one.node.clone())], figure(one)?))
+            })
+        };
+        let times: [(&str, &str, Figure); 4] = [
+            ("shoal_volume_copy_age", "Age of the copy", |one| one.copy_age),
+            ("shoal_volume_backup_age", "Age of the last backup", |one| one.backup_age),
+            ("shoal_volume_pause", "Time that the last round froze the containers", |one| {
+                one.pause
+            }),
+            ("shoal_volume_loss", "Bound of the writes that the last failover lost", |one| {
+                one.loss
+            }),
+        ];
+        for (name, help, figure) in times {
+            let seconds = |millis: u64| ConstGauge::new(millis as f64 / 1_000.0);
+            self.family(
+                name,
+                help,
+                Some(&Unit::Seconds),
+                MetricType::Gauge,
+                samples(figure),
+                seconds,
+            )?;
+        }
+        self.gauges(
+            "shoal_volume_round_bytes",
+            "Bytes of the last round",
+            samples(|one| one.round_bytes),
+        )?;
+        self.gauges(
+            "shoal_volume_attention",
+            "1 while something about it is under way or wrong",
+            samples(|one| Some(one.has_status.into())),
+        )
     }
 
     fn latencies(&mut self, facts: &ManagerFacts) -> fmt::Result {

@@ -320,6 +320,10 @@ pub trait Runtime: Send + Sync + 'static {
     /// or start, if it has not. Others take no notice.
     fn prolong(&self, id: &str, until: Millis) -> impl Future<Output = ()> + Send;
 
+    /// Has a container killed at that time of `Clock::monotonic`, with or without a daemon, until
+    /// it is given another time or none. Independent of [`Self::prolong`].
+    fn lease(&self, id: &str, until: Option<Millis>) -> impl Future<Output = ()> + Send;
+
     /// Waits until the container has ended. `Lost` is an end too.
     fn wait(&self, id: &str) -> impl Future<Output = Result<ContainerState, RuntimeError>> + Send;
 

@@ -508,6 +508,10 @@ impl Runtime for ContainerRuntime {
         operate::stop(&self.container(id)?, grace).await
     }
 
+    async fn lease(&self, id: &str, until: Option<base::Millis>) {
+        self.lease_container(id, until).await;
+    }
+
     async fn prolong(&self, id: &str, until: base::Millis) {
         let Ok(container) = self.container(id) else { return };
         container.lease.store(until.0, Ordering::Relaxed);

@@ -6,6 +6,7 @@
 //! daemon's very code. Raft is a model here.
 //! Invariant: a seed decides everything, so that a run is replayed bit for bit.
 
+mod disks;
 mod group;
 mod invariants;
 mod link;

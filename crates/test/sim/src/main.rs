@@ -26,6 +26,9 @@ struct Args {
     /// Simulated seconds with faults
     #[arg(long, default_value_t = 60)]
     chaos: u64,
+    /// Plays a database with copied volumes
+    #[arg(long)]
+    volumes: bool,
     /// Shows the log of the loops (as RUST_LOG does)
     #[arg(long)]
     log: Option<String>,
@@ -60,6 +63,7 @@ fn main() -> ExitCode {
                     && seed < end
                 {
                     let plan = Plan { chaos: Millis::from_secs(args.chaos), ..Plan::new(seed) };
+                    let plan = if args.volumes { Plan::of_volumes(seed) } else { plan };
                     failed.fetch_add(u64::from(!play(plan)), Ordering::Relaxed);
                 }
             });

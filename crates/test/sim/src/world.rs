@@ -5,8 +5,10 @@
 //! Invariant: every choice comes from the seed.
 
 mod maintenance;
+mod records;
 pub mod scenes;
 mod users;
+mod volumes;
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -33,6 +35,7 @@ use crate::invariants::{
     check_slots, check_updates,
 };
 use crate::link::{Dialer, Net};
+use records::{cluster, describe, description, node};
 
 /// How a run is made.
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +57,8 @@ pub enum Kind {
     Faults,
     /// Nothing does but the leader, while all is changed.
     Maintenance,
+    /// A database with copied volumes, among hosts that fail and whose clocks differ by 5 %.
+    Volumes,
 }
 
 impl Plan {
@@ -62,6 +67,11 @@ impl Plan {
         let kind = if seed.is_multiple_of(4) { Kind::Maintenance } else { Kind::Faults };
         let chaos = Millis::from_secs(60);
         Self { seed, managers: 3, hosts: 5, kind, chaos, leader_lost_at: None }
+    }
+
+    #[must_use]
+    pub fn of_volumes(seed: u64) -> Self {
+        Self { kind: Kind::Volumes, chaos: Millis::from_secs(240), ..Self::new(seed) }
     }
 }
 
@@ -73,6 +83,8 @@ pub struct Outcome {
     /// Entries of the log.
     pub entries: u64,
     pub faults: u64,
+    /// Copies of volumes that were opened: after a failover, and after a move.
+    pub openings: (u64, u64),
     /// The first violation.
     pub violation: Option<String>,
     /// Services and tasks as they stood then.
@@ -95,11 +107,13 @@ pub fn run(plan: Plan) -> Outcome {
         let violation = match plan.kind {
             Kind::Faults => world.play().await.err(),
             Kind::Maintenance => world.maintain().await.err(),
+            Kind::Volumes => world.play_volumes().await.err(),
         };
         Outcome {
             digest: world.group.digest(),
             entries: world.group.committed().index(),
             faults: world.faults,
+            openings: world.disks.openings,
             state: if violation.is_some() {
                 describe(&world.group.committed())
             } else {
@@ -145,6 +159,7 @@ struct World {
     backwards: Backwards,
     floors: Floors,
     twice: Twice,
+    disks: crate::disks::Disks,
     names: u64,
     faults: u64,
     looks: u64,
@@ -160,14 +175,20 @@ impl World {
         let group = Group::new(&gates[..plan.managers], split());
         let net = Net::new(split(), gates.clone());
         let clock = SimClock::default();
+        let rate = |host: usize| match plan.kind {
+            Kind::Volumes => 1_000 + 50 * (plan.seed >> host & 1),
+            Kind::Faults | Kind::Maintenance => 1_000,
+        };
         let hosts = gates.iter().enumerate().map(|(number, gate)| HostState {
             host: match plan.kind {
-                Kind::Faults => Host::troubled(split(), gate.clone()),
+                Kind::Faults | Kind::Volumes => {
+                    Host::troubled(split(), gate.clone()).with_rate(rate(number))
+                }
                 Kind::Maintenance => Host::steady(split()),
             },
             db: Arc::new(TaskDb::in_memory().expect("memory does not fail")),
             node: NodeId(Id::from_u128(number as u128 + 1).expect("not zero")),
-            clock: clock.of_node(gate),
+            clock: clock.of_node(gate).with_rate(rate(number)),
             gate: gate.clone(),
             agent: None,
             cut_until: None,
@@ -188,6 +209,7 @@ impl World {
             backwards: Backwards::default(),
             floors: Floors::default(),
             twice: Twice::default(),
+            disks: crate::disks::Disks::default(),
             names: 0,
             faults: 0,
             looks: 0,
@@ -222,7 +244,7 @@ impl World {
         let dialer = Dialer { net: self.net.clone(), host: number, node: state.node };
         let (_, description) = watch::channel(description(number));
         let (_, conditions) = watch::channel(Vec::new());
-        let (agent, _) = Agent::new(Options {
+        let (agent, handle) = Agent::new(Options {
             node: state.node,
             hostname: format!("host-{number}"),
             runtime: state.host.clone(),
@@ -242,6 +264,7 @@ impl World {
             images: None,
         })
         .expect("memory does not fail");
+        self.disks.start_daemon(state.node, handle.volumes, state.clock.clone());
         let (stop, stopped) = watch::channel(false);
         let task = tokio::spawn(async move {
             if let Err(error) = agent.run(stopped).await {
@@ -487,101 +510,5 @@ impl World {
                 self.cut(number, true);
             }
         }
-    }
-}
-
-fn describe(view: &Snapshot) -> String {
-    let mut text = String::new();
-    for node in view.nodes() {
-        let (state, since) = (node.status.state.name(), node.status.since);
-        let _ = writeln!(text, "  node {} {state} since {since}", node.id);
-    }
-    for service in view.services() {
-        let (name, update) = (&service.spec.name, &service.update);
-        let update =
-            update.as_ref().map(|update| format!("{:?}: {}", update.state, update.message));
-        let _ = writeln!(text, "  {name} revision {} {update:?}", service.revision);
-        for task in view.tasks_of_service(service.id) {
-            let (status, desired) = (&task.status, task.desired.name());
-            let _ = writeln!(
-                text,
-                "    {:?} {} {} since {}, wanted {desired}, node {:?}, revision {}",
-                task.slot_key(),
-                task.id,
-                status.state.name(),
-                status.at,
-                task.node,
-                task.revision
-            );
-        }
-    }
-    text
-}
-
-fn description(number: usize) -> NodeDescription {
-    NodeDescription {
-        hostname: format!("host-{number}"),
-        platform: Platform {
-            architecture: "x86_64".into(),
-            os: "linux".into(),
-            ..Platform::default()
-        },
-        resources: Resources {
-            cpu_nanos: 8_000_000_000,
-            memory_bytes: 16 << 30,
-            ..Resources::default()
-        },
-        engine_version: "sim".into(),
-        ..NodeDescription::default()
-    }
-}
-
-fn node(number: usize, id: NodeId, managers: usize) -> Node {
-    let role = if number < managers { NodeRole::Manager } else { NodeRole::Worker };
-    let manager = (number < managers)
-        .then(|| ManagerStatus { raft_id: number as u64 + 1, address: address(number) });
-    Node {
-        id,
-        meta: types::Meta::default(),
-        spec: NodeSpec { role, availability: Availability::Active, ..NodeSpec::default() },
-        description: description(number),
-        status: NodeStatus::default(),
-        role,
-        manager,
-        number: 0,
-        certificate_expires: base::Timestamp::ZERO,
-        available_since: base::Timestamp::ZERO,
-    }
-}
-
-fn cluster() -> Cluster {
-    Cluster {
-        id: ClusterId::MIN,
-        meta: types::Meta::default(),
-        spec: ClusterSpec {
-            dispatcher_heartbeat: Millis::from_secs(1),
-            down_grace: Millis::from_secs(5),
-            ..ClusterSpec::default()
-        },
-        ca_certificate: String::new(),
-        ca_key: String::new(),
-        worker_token: String::new(),
-        manager_token: String::new(),
-        unlock_key: String::new(),
-        trust: String::new(),
-        succession: None,
-        restored: None,
-        backup_key: types::Secret::default(),
-        format_level: types::limits::FORMAT_LEVEL,
-        epoch: 1,
-        data_path_port: 4789,
-        encryption_ports: types::limits::ENCRYPTION_PORTS_DEFAULT,
-        network_key_generation: 1,
-        address_pools: vec![types::POOL_DEFAULT.into()],
-        address_pool_mask: 24,
-        next_node_number: 1,
-        ula_prefix: "fd12:3456:789a::/48".parse().ok(),
-        next_vni: types::limits::VNI_MIN,
-        next_ports: std::collections::BTreeMap::new(),
     }
 }

@@ -103,7 +103,8 @@ fn a_node_follows_only_one_of_two_restores() {
     run(
         old,
         &format!(
-            "swarm restore --listen-addr {second} --advertise-addr {second} --key-file {0}/key {0}/file",
+            "swarm restore --listen-addr {second} --advertise-addr {second} \
+             --key-file {0}/key {0}/file",
             lab.folder().display()
         ),
     );

@@ -30,6 +30,7 @@ where
         session.asked.get_or_insert(now);
         let conditions = self.conditions.borrow_and_update().iter().map(Into::into).collect();
         let beat = v1::Heartbeat {
+            asked_ms: now.0,
             clock_ahead_ms: session.ahead.map(|(ahead, _)| ahead),
             clock_error_ms: session.ahead.map_or(0, |(_, error)| error),
             conditions,

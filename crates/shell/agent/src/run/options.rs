@@ -67,4 +67,5 @@ pub struct NodeOrders {
 #[derive(Clone, Debug)]
 pub struct AgentHandle {
     pub orders: watch::Receiver<NodeOrders>,
+    pub volumes: crate::VolumeEnds,
 }

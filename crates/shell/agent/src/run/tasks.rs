@@ -120,6 +120,8 @@ where
                 return;
             }
         };
+        let volumes = self.volumes_of(service, &spec, assignment);
+        let mounted = volumes.mounted.clone();
         let wanted = wanted_of(assignment.desired);
         let (tx, rx) = watch::channel(wanted);
         // What it refers to came before it, in this session or in the one to come.
@@ -128,6 +130,7 @@ where
         self.loops.spawn(
             TaskLoop {
                 node: Arc::clone(&self.node),
+                volumes,
                 identity,
                 spec,
                 status: status.clone(),
@@ -147,7 +150,8 @@ where
             }
             .run(),
         );
-        self.tasks.insert(id, LocalTask { stored, status, wanted: tx, connected: connect });
+        self.tasks
+            .insert(id, LocalTask { stored, status, wanted: tx, connected: connect, mounted });
     }
 }
 

@@ -17,3 +17,4 @@ pub(crate) mod services;
 pub(crate) mod settings;
 pub(crate) mod show;
 pub(crate) mod tasks;
+pub(crate) mod volumes;

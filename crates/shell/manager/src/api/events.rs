@@ -122,7 +122,10 @@ impl EventLog {
         let change = Change { before, now };
         for (event, caller) in touched {
             let told = match event {
-                state::Event::Cluster | state::Event::Guest(_) | state::Event::Images => None,
+                state::Event::Cluster
+                | state::Event::Guest(_)
+                | state::Event::Images
+                | state::Event::Volume(_) => None,
                 state::Event::Service(id) => change.service(id),
                 state::Event::Node(id) => change.node(id),
                 state::Event::Network(id) => change.network(id),

@@ -26,6 +26,11 @@ impl Turn {
     pub async fn explain_service(&self, service: &Service) -> Vec<String> {
         let reasons = self.hindrances().reasons(service);
         let mut lines = of_service(&self.view, service, reasons, self.api.now());
+        lines.extend(self.explain_volumes(|volume| volume.services.contains(&service.id)));
+        let apart = self.view.volumes().filter(|volume| volume.apart.contains(&service.id));
+        lines.extend(apart.map(|volume| {
+            format!("{}: not followed; each node has its own volume of that name", volume.name)
+        }));
         if self.view.is_settling(self.api.now()) {
             lines.push(
                 "no task changes until the workers have come to the restored swarm, 60 s at most"
@@ -46,6 +51,7 @@ impl Turn {
     #[must_use]
     pub fn explain_node(&self, node: &Node) -> Vec<String> {
         let mut lines = of_node(&self.view, node, self.api.now());
+        lines.extend(self.explain_volumes(|volume| volume.home == Some(node.id)));
         if self.view.awaited().contains(&node.id) {
             lines.push(
                 "it has not come since the restore: run `shoal swarm rejoin ADDRESS` there".into(),
@@ -281,6 +287,7 @@ fn leaves(view: &Snapshot, task: &Task) -> String {
                 successor.status.state.name()
             )
         }
+        None if view.volumes_of(task).next().is_some() => format!("{name} leaves with its volume"),
         None => format!("{name} leaves after others of its service"),
     }
 }

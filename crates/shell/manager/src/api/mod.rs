@@ -15,11 +15,13 @@ mod follow;
 mod lines;
 mod logs;
 mod networks;
+mod node_calls;
 mod nodes;
 mod services;
 mod settings;
 mod survivors;
 pub mod tasks;
+mod volumes;
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -91,6 +91,7 @@ fn checked(view: &Snapshot, spec: ServiceSpec) -> Result<ServiceSpec, Fault> {
     let level = view.format_level();
     let mut spec = spec.fitted(level);
     spec.check(level)?;
+    spec.check_volumes(level)?;
     // A template that cannot be filled in would fail on every node.
     template::Scope::sample().fill(&mut spec.task.container.clone())?;
     resolve_networks(view, &mut spec)?;

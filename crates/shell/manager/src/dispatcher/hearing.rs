@@ -34,7 +34,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             }
         }
         let time = self.clock.now().0;
-        self.send(node, Out::Heartbeat(v1::HeartbeatAck { time }));
+        let (asked_ms, leases) = (beat.asked_ms, self.leases_of(node));
+        self.send(node, Out::Heartbeat(v1::HeartbeatAck { time, asked_ms, leases }));
     }
 
     pub(super) fn set_status(&mut self, node: NodeId, state: NodeState, message: &str) {

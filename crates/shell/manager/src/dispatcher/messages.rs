@@ -125,6 +125,11 @@ fn assignment(view: &Snapshot, id: TaskId) -> Option<TaskAssignment> {
         slot: task.slot.number(),
         desired: task.desired as i32,
         network: network(view, task),
+        volumes: view
+            .volumes_of(task)
+            .filter(|volume| view.mounts_volume(task, &volume.name))
+            .map(|volume| volume.name.clone())
+            .collect(),
         claims: task.claims.as_deref().map(wire::names_to_wire).unwrap_or_default(),
     })
 }

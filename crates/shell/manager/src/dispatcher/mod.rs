@@ -14,6 +14,7 @@ mod run;
 mod session;
 mod silence;
 mod survivors;
+mod volumes;
 
 use std::collections::BTreeMap;
 
@@ -78,6 +79,7 @@ pub struct DispatcherHandle {
     inbox: mpsc::Sender<Message>,
     bad_paths: watch::Receiver<BadPaths>,
     greetings: watch::Receiver<Sessions>,
+    pub(crate) volumes: watch::Sender<::volumes::Facts>,
     /// Tasks that a restore has left unknown, as their nodes last reported them.
     pub(crate) survivors: watch::Sender<BTreeMap<NodeId, Vec<dispatch::Survivor>>>,
     calls: Calls,
@@ -113,6 +115,7 @@ impl DispatcherHandle {
                 inbox,
                 bad_paths,
                 greetings,
+                volumes: watch::Sender::default(),
                 survivors: watch::Sender::default(),
                 calls: Calls::default(),
             },

@@ -28,7 +28,7 @@ use crate::options::{ATOMS_PER_PROPOSAL_MAX, SUBSCRIPTIONS_MAX, Timing};
 
 /// Sessions with the nodes, and the loop that serves them.
 pub struct Dispatcher<S, C> {
-    store: S,
+    pub(super) store: S,
     pub(super) clock: C,
     timing: Timing,
     inbox: mpsc::Receiver<Message>,
@@ -52,6 +52,7 @@ pub struct Dispatcher<S, C> {
     pub(super) silence: Silence,
     pub(super) questions: Questions,
     pub(super) said: NodeReport,
+    pub(super) volumes: super::volumes::Volumes,
     /// Keepers of images may have to change.
     images_are_due: bool,
     /// When what was gathered is sent and stored.
@@ -93,6 +94,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             questions: Questions::new(),
             said,
             images_are_due: false,
+            volumes: super::volumes::Volumes::default(),
             flush_at: None,
         };
         (dispatcher, handle)
@@ -129,7 +131,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let deadline = self.liveness.next_deadline();
         let silence = self.silence.next_deadline();
         let departure = self.networks.departures.next_deadline();
-        [self.flush_at, deadline, silence, departure]
+        [self.flush_at, self.volumes.next_look, deadline, silence, departure]
             .into_iter()
             .flatten()
             .min()
@@ -150,6 +152,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.silence = Silence::default();
         self.questions.clear();
         self.said.clear();
+        self.reset_volumes(leads);
         self.handle.survivors.send_modify(BTreeMap::clear);
         if leads {
             self.rebuild_network_map();
@@ -189,6 +192,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.sessions.remove(&node);
         self.drop_questions(node);
         self.said.forget(node);
+        self.outdate_volumes(node);
         self.clocks.forget(node);
     }
 
@@ -234,6 +238,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.next_session += 1;
         self.clocks.forget(node);
         self.drop_questions(node);
+        self.outdate_volumes(node);
         self.sessions.insert(node, Session::new(number, address, link.tx));
         self.readers.spawn(read_session(node, number, link.rx, self.handle.clone()));
     }
@@ -246,6 +251,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
         self.liveness.heard(node, self.clock.monotonic(), grace(&self.view));
         self.not_silent(node);
+        let now = self.clock.monotonic();
+        self.handle.volumes.send_modify(|facts| _ = facts.heard.insert(node, now));
         match message.message {
             Some(In::Hello(hello)) => self.greet(node, hello),
             Some(In::Heartbeat(beat)) => self.take_heartbeat(node, beat),
@@ -253,6 +260,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             Some(In::Description(description)) => self.describe(node, description.into()),
             Some(In::Programmed(done)) => self.programmed(node, done),
             Some(In::Checked(checked)) => self.take_check(node, checked),
+            Some(In::Volumes(report)) => self.take_volumes(node, report),
             Some(In::Survivors(survivors)) => self.take_survivors(node, survivors),
             None => tracing::debug!(node.id = %node, "message of an unknown kind passed over"),
         }
@@ -321,6 +329,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             Batch::Resync | Batch::Closed => {
                 self.look_afresh();
                 self.rebuild_network_map();
+                self.look_at_volumes_soon();
                 self.dirty.extend(self.sessions.keys());
             }
         }
@@ -331,6 +340,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 
     fn mark_event(&mut self, event: &Event) {
+        self.mark_volumes(event);
         if matches!(event, Event::Images | Event::Node(_) | Event::Service(_))
             && self.view.images().next().is_some()
         {
@@ -374,7 +384,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             }
             // Few change, and a node that does not have it is told nothing.
             Event::Data(_) | Event::Images => self.dirty.extend(self.sessions.keys()),
-            Event::Service(_) | Event::Network(_) | Event::Guest(_) => {}
+            Event::Service(_) | Event::Network(_) | Event::Guest(_) | Event::Volume(_) => {}
         }
     }
 
@@ -387,7 +397,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
         self.expire_silence(now);
         let overdue = self.networks.departures.next_deadline().is_some_and(|at| at <= now);
-        if overdue || self.flush_at.is_some_and(|at| at <= now) {
+        if overdue || self.volumes.is_due(now) || self.flush_at.is_some_and(|at| at <= now) {
             self.flush_at = None;
             self.tell();
             let view = self.store.snapshot();
@@ -417,7 +427,10 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
         let proposal = Proposal::new(self.clock.now(), atoms);
         match self.store.propose(proposal).await {
-            Ok(Applied { .. }) => self.settle_inventories(),
+            Ok(Applied { .. }) => {
+                self.volumes.undecided.clear();
+                self.settle_inventories();
+            }
             // Leadership may be back before the loop looks: that is a loss all the same, and the
             // nodes repeat what was dropped here only in new sessions.
             Err(ProposeError::NotLeader { leader }) => self.set_leading(false, leader),
@@ -467,6 +480,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.measure(view, reports.as_ref());
         atoms.extend(reports);
         self.settle_survivors(view, &mut atoms);
+        atoms.extend(self.decide_volumes(view));
         if std::mem::take(&mut self.images_are_due) {
             // Their events bring the rest.
             let changes = dispatch::decide_images(view).into_iter().take(ATOMS_PER_PROPOSAL_MAX);

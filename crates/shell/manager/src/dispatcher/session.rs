@@ -35,6 +35,7 @@ pub(crate) struct Session {
     pub inventory: Inventory,
     /// It has reported survivors of a restore, which is not stored yet.
     pub is_unsettled: bool,
+    pub sent_volumes: Option<wire::v1::VolumeOrders>,
     /// Faults that the node reports about itself; `None` before its first heartbeat.
     pub conditions: Option<Vec<Condition>>,
     /// Bad paths to other nodes that the node reports.
@@ -63,6 +64,7 @@ impl Session {
             answers_calls: false,
             inventory: Inventory::Awaited,
             is_unsettled: false,
+            sent_volumes: None,
             conditions: None,
             bad_paths: Vec::new(),
             programmed: 0,

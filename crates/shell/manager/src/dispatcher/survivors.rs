@@ -31,7 +31,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let is_lost = hello.epoch > epoch
             || knows_restores && hello.epoch == epoch && hello.incarnation != incarnation;
         if is_lost {
-            tracing::warn!(node.id = %node, "node refused: it follows other managers of this swarm");
+            tracing::warn!(node.id = %node, "node refused: it follows other managers");
         }
         is_lost
     }
@@ -68,7 +68,12 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 !list.is_empty() && view.node(*node).is_some()
             })
         });
-        let (mut copy, known) = (view.clone(), self.handle.survivors.borrow().clone());
+        // A task would be ended for being away from its volume, if that were not followed first.
+        let facts = self.handle.volumes.clone();
+        let has_reported = |node: &NodeId| facts.borrow().reports.contains_key(node);
+        let (mut copy, mut known) = (view.clone(), self.handle.survivors.borrow().clone());
+        known.retain(|node, _| has_reported(node));
+        self.volumes.next_look = Some(self.clock.monotonic());
         copy.apply_proposal(
             view.index() + 1,
             &Proposal::new(view.time(), atoms.clone()),
@@ -89,7 +94,11 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 return self.flush_soon();
             }
         }
-        for (id, session) in self.sessions.iter_mut().filter(|(_, session)| session.is_unsettled) {
+        for (id, session) in self
+            .sessions
+            .iter_mut()
+            .filter(|(id, session)| session.is_unsettled && has_reported(id))
+        {
             session.is_unsettled = false;
             let unknown =
                 known.get(id).into_iter().flatten().filter(|one| copy.task(one.task.id).is_none());

@@ -36,6 +36,7 @@ mod paths;
 mod service;
 mod spec;
 mod task;
+mod volume;
 
 pub(crate) use data::data_kind;
 pub(crate) use node::role;

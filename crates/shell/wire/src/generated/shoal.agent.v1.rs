@@ -18,7 +18,7 @@ pub struct StoredNetwork {
     #[prost(message, optional, tag = "2")]
     pub network: ::core::option::Option<super::super::v1::LocalNetwork>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StoredNode {
     #[prost(uint32, tag = "1")]
     pub format: u32,
@@ -34,4 +34,6 @@ pub struct StoredNode {
     pub incarnation: u64,
     #[prost(bytes = "bytes", repeated, tag = "7")]
     pub survivors: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(message, repeated, tag = "8")]
+    pub volumes: ::prost::alloc::vec::Vec<super::super::v1::VolumeOrder>,
 }

@@ -26,7 +26,7 @@ pub struct ChangeSet {
 pub struct Change {
     #[prost(
         oneof = "change::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54"
     )]
     pub change: ::core::option::Option<change::Change>,
 }
@@ -136,6 +136,12 @@ pub mod change {
         AdoptTask(super::AdoptTask),
         #[prost(message, tag = "51")]
         SettleNode(super::SettleNode),
+        #[prost(message, tag = "52")]
+        SetVolume(super::super::super::v1::Volume),
+        #[prost(message, tag = "53")]
+        RemoveVolume(super::RemoveVolume),
+        #[prost(string, tag = "54")]
+        SetBackupKey(::prost::alloc::string::String),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -267,6 +273,13 @@ pub struct SettleNode {
     pub id: ::prost::bytes::Bytes,
     #[prost(message, repeated, tag = "2")]
     pub in_use: ::prost::alloc::vec::Vec<super::super::v1::Attachment>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveVolume {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub version: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetJobRun {
@@ -450,7 +463,7 @@ pub struct SnapshotHead {
 pub struct SnapshotRecord {
     #[prost(
         oneof = "snapshot_record::Record",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15"
     )]
     pub record: ::core::option::Option<snapshot_record::Record>,
 }
@@ -486,6 +499,8 @@ pub mod snapshot_record {
         Guest(super::super::super::v1::Guest),
         #[prost(message, tag = "14")]
         Image(super::super::super::v1::SharedImage),
+        #[prost(message, tag = "15")]
+        Volume(super::super::super::v1::Volume),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

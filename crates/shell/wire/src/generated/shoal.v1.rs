@@ -1566,6 +1566,179 @@ impl ErrorCode {
         }
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Volume {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+    #[prost(uint64, tag = "4")]
+    pub generation: u64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub home: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub holder: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "7")]
+    pub holder_is_whole: bool,
+    /// 1 open, 2 catching up, 3 stopping, 4 sealing, 5 opening, 6 replacing
+    #[prost(int32, tag = "8")]
+    pub phase: i32,
+    #[prost(btree_map = "string, string", tag = "9")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(bytes = "bytes", repeated, tag = "10")]
+    pub services: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "11")]
+    pub apart: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", tag = "12")]
+    pub target: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "13")]
+    pub accepts_loss: bool,
+    #[prost(message, optional, tag = "14")]
+    pub arrival: ::core::option::Option<VolumeArrival>,
+    #[prost(message, optional, tag = "15")]
+    pub job: ::core::option::Option<VolumeJob>,
+    #[prost(message, optional, tag = "16")]
+    pub outcome: ::core::option::Option<JobOutcome>,
+    #[prost(uint64, tag = "17")]
+    pub backup_tried: u64,
+    #[prost(uint64, optional, tag = "18")]
+    pub backup_done: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeArrival {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub from: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub at: u64,
+    /// 1 move, 2 failover, 3 empty
+    #[prost(int32, tag = "3")]
+    pub kind: i32,
+    #[prost(uint64, optional, tag = "4")]
+    pub copy_of: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "5")]
+    pub loss_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeJob {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub node: ::prost::bytes::Bytes,
+    /// 1 backup, 2 restore, 3 use
+    #[prost(int32, tag = "3")]
+    pub action: i32,
+    #[prost(uint64, optional, tag = "4")]
+    pub at: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "5")]
+    pub name: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobOutcome {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(bool, tag = "2")]
+    pub failed: bool,
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeNumber {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+}
+/// All records that concern a node, each time.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeOrders {
+    #[prost(message, repeated, tag = "1")]
+    pub orders: ::prost::alloc::vec::Vec<VolumeOrder>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeOrder {
+    #[prost(message, optional, tag = "1")]
+    pub volume: ::core::option::Option<Volume>,
+    #[prost(string, optional, tag = "2")]
+    pub holder_address: ::core::option::Option<::prost::alloc::string::String>,
+    /// secret, never stored
+    #[prost(string, optional, tag = "3")]
+    pub password: ::core::option::Option<::prost::alloc::string::String>,
+    /// the same
+    #[prost(string, optional, tag = "4")]
+    pub target_secret: ::core::option::Option<::prost::alloc::string::String>,
+    /// for a holder: those of the tasks that may come to it
+    #[prost(string, repeated, tag = "5")]
+    pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Everything that a node has, each time.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeVolumes {
+    #[prost(uint64, tag = "1")]
+    pub free_bytes: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub local: ::prost::alloc::vec::Vec<LocalVolume>,
+    #[prost(message, repeated, tag = "3")]
+    pub replicas: ::prost::alloc::vec::Vec<ReplicaReport>,
+    /// versions of its orders
+    #[prost(message, repeated, tag = "4")]
+    pub seen: ::prost::alloc::vec::Vec<VolumeNumber>,
+    /// since the ages in it were measured
+    #[prost(uint64, tag = "5")]
+    pub delay_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LocalVolume {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(uint64, optional, tag = "3")]
+    pub size_bytes: ::core::option::Option<u64>,
+    #[prost(bool, tag = "4")]
+    pub external: bool,
+    #[prost(string, optional, tag = "5")]
+    pub kept: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaReport {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    /// 1 open, 2 caught up with `holder`, 3 sealed at `version`, 4 partial, 5 whole
+    #[prost(int32, tag = "4")]
+    pub state: i32,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub holder: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "6")]
+    pub version: u64,
+    #[prost(uint64, optional, tag = "7")]
+    pub copy_age_ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "8")]
+    pub home_silence_ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "9")]
+    pub pause_ms: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "10")]
+    pub round_bytes: u64,
+    #[prost(string, optional, tag = "11")]
+    pub problem: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "12")]
+    pub remark: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "13")]
+    pub outcome: ::core::option::Option<JobOutcome>,
+    #[prost(uint64, optional, tag = "14")]
+    pub copy_of: ::core::option::Option<u64>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Empty {}
 /// Exact id, then exact name, then unique id prefix.
@@ -4276,7 +4449,7 @@ pub struct ManagersResponse {
 /// From the node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeMessage {
-    #[prost(oneof = "node_message::Message", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "node_message::Message", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub message: ::core::option::Option<node_message::Message>,
 }
 /// Nested message and enum types in `NodeMessage`.
@@ -4297,6 +4470,8 @@ pub mod node_message {
         Checked(super::NetworkChecked),
         #[prost(message, tag = "7")]
         Survivors(super::Survivors),
+        #[prost(message, tag = "8")]
+        Volumes(super::NodeVolumes),
     }
 }
 /// The network map is carried out up to this index: names, balancers and routes are as it says.
@@ -4342,6 +4517,9 @@ pub struct Heartbeat {
     /// Paths to peers that something is wrong with: all of them, each time.
     #[prost(message, repeated, tag = "4")]
     pub paths: ::prost::alloc::vec::Vec<BadPath>,
+    /// the node's monotonic clock
+    #[prost(uint64, tag = "5")]
+    pub asked_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BadPath {
@@ -4436,7 +4614,7 @@ pub struct TaskReport {
 pub struct ManagerMessage {
     #[prost(
         oneof = "manager_message::Message",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
     )]
     pub message: ::core::option::Option<manager_message::Message>,
 }
@@ -4470,6 +4648,8 @@ pub mod manager_message {
         Images(super::SharedImages),
         #[prost(message, tag = "13")]
         Dismiss(super::Dismiss),
+        #[prost(message, tag = "14")]
+        Volumes(super::VolumeOrders),
     }
 }
 /// Secrets and configs of the node's tasks, before the tasks that need them. A node keeps them in
@@ -4508,11 +4688,17 @@ pub struct Redirect {
     #[prost(string, tag = "1")]
     pub leader: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeartbeatAck {
     /// the manager's clock
     #[prost(uint64, tag = "1")]
     pub time: u64,
+    /// of the heartbeat
+    #[prost(uint64, tag = "2")]
+    pub asked_ms: u64,
+    /// generations of the copied volumes whose home the node is
+    #[prost(message, repeated, tag = "3")]
+    pub leases: ::prost::alloc::vec::Vec<VolumeNumber>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Welcome {
@@ -4602,6 +4788,9 @@ pub struct TaskAssignment {
         ::prost::alloc::string::String,
         Names,
     >,
+    /// that must be open on the node before it is created
+    #[prost(string, repeated, tag = "8")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What a task's container sees of the network, and how it leaves it.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4695,6 +4884,9 @@ pub struct PeerRequest {
     /// only the answer is wanted
     #[prost(bool, tag = "3")]
     pub probe: bool,
+    /// without an image: the holder of one of the caller's volumes
+    #[prost(bytes = "bytes", tag = "4")]
+    pub node: ::prost::bytes::Bytes,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PeerReply {

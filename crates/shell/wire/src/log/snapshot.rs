@@ -82,6 +82,9 @@ pub fn encode_snapshot<E>(
     for image in view.images() {
         records = put(Record::Image((&**image).into()))?;
     }
+    for volume in view.volumes() {
+        records = put(Record::Volume((&**volume).into()))?;
+    }
     for (service, slot, tally) in view.tallies() {
         records = put(Record::Tally(tally_to_wire(service, slot, Some(tally))))?;
     }
@@ -140,6 +143,7 @@ fn restore_record(restore: &mut Restore, record: Record) -> Result<(), StoredErr
         Record::Task(f) => restore.task(needed(f.task, "task")?),
         Record::Guest(guest) => restore.guest(guest.try_into()?),
         Record::Image(image) => restore.image(image.try_into()?),
+        Record::Volume(volume) => restore.volume(volume.try_into()?),
         Record::Tally(f) => {
             let (service, slot, tally) = tally_from_wire(f)?;
             restore.tally(service, slot, tally.ok_or(StoredError::Unknown)?);

@@ -22,6 +22,11 @@ pub(super) fn change_to_wire(change: &Change) -> Form {
             id: bytes_of(id.0),
             in_use: in_use.iter().map(Into::into).collect(),
         }),
+        Change::SetVolume(volume) => Form::SetVolume(volume.as_ref().into()),
+        Change::RemoveVolume { name, version } => {
+            Form::RemoveVolume(form::RemoveVolume { name: name.clone(), version: *version })
+        }
+        Change::SetBackupKey(key) => Form::SetBackupKey(key.0.clone()),
         other => network::change_to_wire(other),
     }
 }
@@ -36,6 +41,9 @@ pub(super) fn change_from_wire(form: Form) -> Result<Change, Fault> {
             id: id(&f.id, "id")?,
             in_use: f.in_use.into_iter().map(TryInto::try_into).collect::<Result<_, _>>()?,
         },
+        Form::SetVolume(volume) => Change::SetVolume(Box::new(volume.try_into()?)),
+        Form::RemoveVolume(f) => Change::RemoveVolume { name: f.name, version: f.version },
+        Form::SetBackupKey(key) => Change::SetBackupKey(types::Secret(key)),
         other => network::change_from_wire(other)?,
     })
 }

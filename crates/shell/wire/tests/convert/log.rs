@@ -86,6 +86,21 @@ fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
         Change::SetImage(Box::new(image())),
         Change::KeepImage { key: image().key(), keepers: image().keepers },
         Change::RemoveImage(image().key()),
+        Change::SetVolume(Box::new(volume())),
+        Change::RemoveVolume { name: "data".into(), version: 4 },
+        Change::SetBackupKey(types::Secret("word".into())),
+        Change::SettleNode {
+            id: types::NodeId::MAX,
+            in_use: vec![types::Attachment {
+                network: types::NetworkId::MAX,
+                v4: "10.0.0.3".parse().ok(),
+                v6: None,
+            }],
+        },
+        Change::AdoptTask {
+            task: Box::new((**view().tasks().next().unwrap()).clone()),
+            spec: super::spec::full().task.into(),
+        },
         Change::SetGuest(Box::new(types::Guest {
             id: task,
             node: types::NodeId::MAX,
@@ -265,5 +280,32 @@ pub(super) fn image() -> types::SharedImage {
         node: types::NodeId::MAX,
         is_current: true,
         keepers: vec![types::NodeId::MAX, types::NodeId::MIN],
+    }
+}
+
+pub(super) fn volume() -> types::Volume {
+    let (node, at) = (types::NodeId::MAX, base::Timestamp(5));
+    let action = types::VolumeAction::Restore { at: Some(at), name: Some("old".into()) };
+    types::Volume {
+        home: Some(types::NodeId::MIN),
+        holder: Some(node),
+        holder_is_whole: true,
+        phase: types::VolumePhase::Sealing,
+        labels: [("shoal.copies".into(), "1".into())].into(),
+        services: vec![types::ServiceId::MIN],
+        apart: vec![types::ServiceId::MAX],
+        target: Some(node),
+        accepts_loss: true,
+        arrival: Some(types::VolumeArrival {
+            from: node,
+            at,
+            kind: types::ArrivalKind::Failover,
+            copy_of: Some(at),
+            loss: Some(base::Millis(6)),
+        }),
+        job: Some(types::VolumeJob { number: 7, node, action }),
+        outcome: Some(types::JobOutcome { number: 3, result: Err("full".into()) }),
+        backup_done: Some(at),
+        ..types::Volume::new(types::VolumeId::MAX, "data".into(), at)
     }
 }

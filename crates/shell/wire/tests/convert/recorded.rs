@@ -89,7 +89,9 @@ fn state() -> Snapshot {
     start(&mut view);
     apply(&mut view, Author::Allocator, Change::SetGuest(Box::new(guest())));
     apply(&mut view, Author::Api, Change::SetImage(Box::new(log::image())));
-    view
+    apply(&mut view, Author::Dispatch, Change::SetVolume(Box::new(log::volume())));
+    apply(&mut view, Author::Dispatch, Change::SetBackupKey(types::Secret("word".into())));
+    view.restored(9, view.time())
 }
 
 fn guest() -> types::Guest {

@@ -52,13 +52,15 @@ pub struct SimClock {
     begun: Instant,
     /// Milliseconds that the wall clock is ahead of true time.
     skew: Arc<AtomicI64>,
+    /// Milliseconds that it counts in a true second.
+    rate: u64,
     gate: Gate,
 }
 
 /// True time.
 impl Default for SimClock {
     fn default() -> Self {
-        Self { begun: Instant::now(), skew: Arc::default(), gate: Gate::default() }
+        Self { begun: Instant::now(), skew: Arc::default(), rate: 1_000, gate: Gate::default() }
     }
 }
 
@@ -66,7 +68,13 @@ impl SimClock {
     /// The clock of a node whose processes `gate` may stop.
     #[must_use]
     pub fn of_node(&self, gate: &Gate) -> Self {
-        Self { begun: self.begun, skew: Arc::default(), gate: gate.clone() }
+        Self { begun: self.begun, skew: Arc::default(), rate: self.rate, gate: gate.clone() }
+    }
+
+    /// The same clock, counting so many milliseconds in a true second.
+    #[must_use]
+    pub fn with_rate(self, rate: u64) -> Self {
+        Self { rate, ..self }
     }
 
     /// The wall clock jumps; monotonic time does not.
@@ -82,12 +90,12 @@ impl Clock for SimClock {
     }
 
     fn monotonic(&self) -> Millis {
-        Millis::from_duration(self.begun.elapsed())
+        Millis(Millis::from_duration(self.begun.elapsed()).0 * self.rate / 1_000)
     }
 
     async fn sleep_until(&self, at: Millis) {
         let wait = at.0.saturating_sub(self.monotonic().0).min(86_400_000);
-        tokio::time::sleep(Duration::from_millis(wait)).await;
+        tokio::time::sleep(Duration::from_millis((wait * 1_000).div_ceil(self.rate))).await;
         self.gate.pass().await;
     }
 }

@@ -34,6 +34,8 @@ struct Inner {
     /// Until when containers may run without a word of the managers, and how long they take to
     /// stop.
     leases: BTreeMap<String, (Millis, Millis)>,
+    /// Times at which containers are killed, for their volumes.
+    kills: BTreeMap<String, Millis>,
     networks: BTreeMap<String, ()>,
     /// Networks that each container was connected to.
     connections: BTreeMap<String, Vec<types::NetworkId>>,
@@ -69,11 +71,18 @@ impl Host {
         Self::new(random, Gate::default(), false)
     }
 
+    /// The same host, whose shims count by a clock of that rate.
+    #[must_use]
+    pub fn with_rate(self, rate: u64) -> Self {
+        Self { clock: self.clock.with_rate(rate), ..self }
+    }
+
     fn new(random: IdSource, gate: Gate, troubled: bool) -> Self {
         let inner = Inner {
             containers: BTreeMap::new(),
             exits: BTreeMap::new(),
             leases: BTreeMap::new(),
+            kills: BTreeMap::new(),
             networks: BTreeMap::new(),
             connections: BTreeMap::new(),
             random,
@@ -278,7 +287,9 @@ impl Runtime for Host {
         let pid = u32::try_from(inner.started).unwrap_or(u32::MAX);
         let exit = inner.exits.get(id).copied();
         let lease = inner.leases.get(id).copied();
-        if lease.is_some_and(|(until, _)| until <= self.clock.monotonic()) {
+        let mut ends =
+            lease.map(|(until, _)| until).into_iter().chain(inner.kills.get(id).copied());
+        if ends.any(|until| until <= self.clock.monotonic()) {
             let problem = "no manager has been heard for too long".into();
             return Err(RuntimeError::Failed { step: "start", problem });
         }
@@ -304,6 +315,20 @@ impl Runtime for Host {
         drop(inner);
         self.touch();
         Ok(())
+    }
+
+    async fn lease(&self, id: &str, until: Option<Millis>) {
+        self.gate.pass().await;
+        self.lock().kills.remove(id);
+        let Some(until) = until else { return };
+        self.lock().kills.insert(id.to_owned(), until);
+        let (host, id) = (self.clone(), id.to_owned());
+        tokio::spawn(async move {
+            host.clock.sleep_until(until).await;
+            if host.lock().kills.get(&id) == Some(&until) {
+                host.end(&id, 137);
+            }
+        });
     }
 
     async fn prolong(&self, id: &str, new: Millis) {
@@ -366,6 +391,7 @@ impl Runtime for Host {
         inner.containers.remove(id);
         inner.exits.remove(id);
         inner.leases.remove(id);
+        inner.kills.remove(id);
         drop(inner);
         self.touch();
         Ok(())

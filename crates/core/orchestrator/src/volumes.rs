@@ -1,0 +1,40 @@
+//! Tasks that follow a volume.
+//!
+//! Owns: ending them when their volume leaves, and sparing them until it does.
+//! Does not know: where volumes go. Invariant: a task runs on while its data is copied for a move.
+
+use types::{Task, TaskState};
+
+use crate::moves::may_have;
+use crate::slots::SlotView;
+use crate::turn::Turn;
+
+/// Ends the slot's tasks that are parted from their volumes; `true` if there were any.
+pub(crate) fn decide_parted(turn: &mut Turn<'_>, slot: &SlotView<'_>, current: &Task) -> bool {
+    let (view, mut any) = (turn.view, false);
+    for task in
+        slot.tasks.iter().filter(|task| task.is_active() && view.is_parted_from_volume(task))
+    {
+        any = true;
+        match task.id == current.id {
+            true => turn.replace(slot.key, task, TaskState::Ready),
+            false => turn.desire(task, TaskState::Shutdown),
+        };
+    }
+    any
+}
+
+/// `true` if the task has to leave its node, and its volume's move will say when.
+pub(crate) fn leaves_with_volume(turn: &Turn<'_>, task: &Task) -> bool {
+    let view = turn.view;
+    let has_volume = view.volumes_of(task).any(|volume| volume.home == task.node);
+    has_volume
+        && task.is_active()
+        && view.node_of(task).is_some_and(|node| {
+            let can_move = || {
+                node.is_peer()
+                    && view.nodes().any(|other| other.is_peer() && may_have(turn.revision, other))
+            };
+            !node.is_lost() && (node.is_drained() || !turn.revision.allows(node) && can_move())
+        })
+}

@@ -1,0 +1,107 @@
+//! Tasks that go where their volumes are.
+//!
+//! Owns: that filter. Does not know: how a volume gets its home, or moves.
+//! Invariant: a task is placed only after each of its volumes has a record that knows its service.
+
+use state::Snapshot;
+use types::{NodeId, Task, TaskId, Volume, VolumePhase};
+
+use crate::filter::{AllowedNodes, Filters, Misses};
+use crate::nodes::Nodes;
+use crate::{Group, ScarceResources, place};
+
+enum Place {
+    Anywhere,
+    /// The home of the volume of that name.
+    Home(NodeId, String),
+    /// For a moment: its volume is being recorded, or moved.
+    Later,
+    Nowhere(String),
+}
+
+pub(crate) fn place(
+    view: &Snapshot,
+    group: &Group<'_>,
+    nodes: &mut Nodes<'_>,
+    filters: &mut Filters,
+    allowed: &AllowedNodes,
+    (ports, amounts): ScarceResources<'_>,
+    pairs: &mut Vec<(TaskId, NodeId)>,
+) -> Option<(usize, Misses)> {
+    let mut unplaced = Vec::new();
+    for task in group.tasks.iter().filter_map(|id| view.task(*id)) {
+        let narrowed = match place_of(view, group, task, pairs) {
+            Place::Anywhere => None,
+            Place::Home(home, name) => Some(only(view, nodes, allowed, home, &name)),
+            Place::Later => continue,
+            Place::Nowhere(why) => {
+                unplaced.push(Misses { volume: Some(why), ..Misses::default() });
+                continue;
+            }
+        };
+        let (one, allowed) =
+            (Group { tasks: &[task.id], ..*group }, narrowed.as_ref().unwrap_or(allowed));
+        let missed =
+            place::spread(view, &one, nodes, filters, allowed, (&mut *ports, &mut *amounts), pairs);
+        unplaced.extend(missed.map(|(_, misses)| misses));
+    }
+    Some((unplaced.len(), unplaced.into_iter().next()?))
+}
+
+fn place_of(view: &Snapshot, group: &Group<'_>, task: &Task, pairs: &[(TaskId, NodeId)]) -> Place {
+    let mut place = Place::Anywhere;
+    for (name, _) in group.service.spec.followed_volumes(task.slot) {
+        let Some(volume) = view.volume(&name) else { return Place::Later };
+        if volume.apart.contains(&task.service) {
+            continue;
+        }
+        // A node prepares the task while the volume opens.
+        let is_usable = volume.phase.admits_tasks() || volume.phase == VolumePhase::Opening;
+        if !is_usable || !volume.services.contains(&task.service) {
+            return Place::Later;
+        }
+        match (volume.home.or_else(|| first_node(view, volume, pairs)), &place) {
+            (Some(home), Place::Home(other, first)) if home != *other => {
+                return Place::Nowhere(format!(
+                    "its volumes {first} and {name} are on different nodes"
+                ));
+            }
+            (Some(home), _) => place = Place::Home(home, name),
+            (None, _) => {}
+        }
+    }
+    place
+}
+
+/// The node that is about to become the home, because another task of the volume went there.
+fn first_node(view: &Snapshot, volume: &Volume, pairs: &[(TaskId, NodeId)]) -> Option<NodeId> {
+    let tasks = volume.services.iter().flat_map(|service| view.tasks_of_service(*service));
+    let planned = |id: TaskId| pairs.iter().find(|(task, _)| *task == id).map(|(_, node)| *node);
+    tasks
+        .filter(|task| task.is_active() && view.mounts_volume(task, &volume.name))
+        .find_map(|task| task.node.or_else(|| planned(task.id)))
+}
+
+fn only(
+    view: &Snapshot,
+    nodes: &Nodes<'_>,
+    allowed: &AllowedNodes,
+    home: NodeId,
+    name: &str,
+) -> AllowedNodes {
+    let at = nodes.number(home).filter(|at| allowed.nodes[*at]);
+    let why = match view.node(home) {
+        _ if at.is_some() => "",
+        None => ", which was removed",
+        Some(node) if node.is_lost() => ", which is down",
+        Some(node) if !node.takes_tasks() => ", which takes no tasks",
+        Some(_) => ", which does not fit the service",
+    };
+    let volume = Some(format!("its volume {name} is on {}{why}", view.node_name(home)));
+    AllowedNodes {
+        nodes: (0..nodes.list.len()).map(|number| Some(number) == at).collect(),
+        disliked: allowed.disliked.clone(),
+        count: usize::from(at.is_some()),
+        misses: Misses { volume, ..Misses::default() },
+    }
+}

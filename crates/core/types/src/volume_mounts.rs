@@ -1,0 +1,101 @@
+//! The volumes that the tasks of a service follow.
+//!
+//! Owns: which mounts count, their names by slot, and the check of their labels.
+//! Does not know: where a volume is. Invariant: tasks of different slots never follow one volume.
+
+use crate::volume_policy::{COPIES, FOLLOW, parse_follow};
+use crate::{
+    Fault, Labels, Mount, MountKind, ServiceMode, ServiceSpec, Slot, UpdateOrder, VolumePolicy,
+    limits,
+};
+
+impl Mount {
+    #[must_use]
+    pub fn volume_labels(&self) -> &Labels {
+        static NONE: Labels = Labels::new();
+        self.volume.as_ref().map_or(&NONE, |options| &options.labels)
+    }
+}
+
+impl ServiceSpec {
+    /// Names and mounts of the volumes that the task of a slot follows.
+    pub fn followed_volumes(&self, slot: Slot) -> impl Iterator<Item = (String, &Mount)> {
+        let mounts =
+            self.task.container.mounts.iter().filter(|mount| self.check_follows(mount).is_ok());
+        mounts.filter_map(move |mount| Some((self.volume_name(mount, slot.number())?, mount)))
+    }
+
+    #[must_use]
+    pub fn follows_volumes(&self) -> bool {
+        self.followed_volumes(Slot::Replica(1)).next().is_some()
+    }
+
+    /// Checks the labels of volumes. It is no part of [`Self::check`], which also judges what
+    /// earlier releases have stored with such labels.
+    ///
+    /// # Errors
+    /// Names a label that is wrong, or that could have no effect on this service.
+    pub fn check_volumes(&self, level: u32) -> Result<(), Fault> {
+        parse_follow(&self.labels)?;
+        for mount in &self.task.container.mounts {
+            let policy = VolumePolicy::parse(mount.volume_labels())?;
+            let Some(label) = policy.protection() else { continue };
+            if level < limits::PEERS_LEVEL {
+                return Err(Fault::invalid(label, "needs all managers to be upgraded first"));
+            }
+            self.check_follows(mount).map_err(|why| Fault::invalid(label, why))?;
+            let mut configs = self.update.iter().chain(&self.rollback);
+            if policy.is_copied && configs.any(|config| config.order == UpdateOrder::StartFirst) {
+                return Err(Fault::invalid(
+                    COPIES,
+                    "start-first gives the volume two writers: write stop-first",
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_follows(&self, mount: &Mount) -> Result<(), &'static str> {
+        if mount.kind != MountKind::Volume || mount.source.is_empty() {
+            return Err("needs a volume with a name");
+        }
+        let driver = mount.volume.as_ref().and_then(|options| options.driver.as_ref());
+        if driver.is_some_and(|driver| !driver.options.is_empty()) {
+            return Err("needs a volume on the node's own disk, not tmpfs, nfs, cifs or a device");
+        }
+        let ServiceMode::Replicated(replicas) = self.mode else {
+            return Err(
+                "needs a replicated service: global services and jobs keep a volume on each node",
+            );
+        };
+        let labels = mount.volume_labels();
+        let said = labels.get(FOLLOW).or(self.labels.get(FOLLOW));
+        if said.is_some_and(|value| value == "off") {
+            return Err("needs shoal.follow-volume=on");
+        }
+        let first = self
+            .volume_name(mount, 1)
+            .ok_or("needs a name with no other placeholders than .Service.Name and .Task.Slot")?;
+        let is_asked = said.is_some() || labels.keys().any(|label| VolumePolicy::reads(label));
+        if replicas > 1 && (!is_asked || Some(first) == self.volume_name(mount, 2)) {
+            return Err("tasks on several nodes share this name: write NAME-{{.Task.Slot}}");
+        }
+        Ok(())
+    }
+
+    /// `None` with a placeholder that differs from task to task, or from node to node.
+    fn volume_name(&self, mount: &Mount, slot: u32) -> Option<String> {
+        let mut parts = mount.source.split("{{");
+        let mut name = parts.next()?.to_owned();
+        for part in parts {
+            let (placeholder, rest) = part.split_once("}}")?;
+            match placeholder.trim() {
+                ".Service.Name" => name += &self.name,
+                ".Task.Slot" => name += &slot.to_string(),
+                _ => return None,
+            }
+            name += rest;
+        }
+        Some(name)
+    }
+}

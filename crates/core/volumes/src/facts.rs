@@ -1,0 +1,129 @@
+//! The leader's memory of what nodes have said about volumes.
+//!
+//! Owns: reports, their ages, and how long a node has been silent. Does not know: sessions.
+//! Invariant: every age is a sum of durations; no two hosts' clocks are compared.
+
+use std::collections::BTreeMap;
+
+use base::Millis;
+use types::limits::SUSPICION_PERIOD;
+use types::volume_policy::WORD;
+use types::{LocalVolume, NodeId, NodeVolumes, ReplicaReport, ReplicaState, Volume, VolumeId};
+
+use crate::Input;
+
+/// A leader prolongs leases for at most this long after a quorum has confirmed it.
+pub const CONFIRMATION_MAX: Millis = Millis::from_secs(2);
+/// A new leader waits so long for the nodes' reports before it takes a volume for new.
+const GATHERING: Millis = Millis::from_secs(5);
+
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    pub leads_since: Millis,
+    /// The last message of each node.
+    pub heard: BTreeMap<NodeId, Millis>,
+    pub reports: BTreeMap<NodeId, NodeReport>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct NodeReport {
+    pub volumes: NodeVolumes,
+    /// Versions of the records that the node acts on.
+    pub seen: BTreeMap<VolumeId, u64>,
+    pub at: Millis,
+    /// It came in the node's present session.
+    pub is_current: bool,
+}
+
+impl<'a> Input<'a> {
+    fn since(self, then: Millis) -> Millis {
+        Millis(self.monotonic.0.saturating_sub(then.0))
+    }
+
+    pub(crate) fn silence(self, node: NodeId) -> Millis {
+        self.since(self.facts.heard.get(&node).copied().unwrap_or(self.facts.leads_since))
+    }
+
+    /// `true` if every lease has run out that this leader, or one before it, gave the node.
+    pub(crate) fn is_fenced(self, node: NodeId) -> bool {
+        self.silence(node) >= WORD
+            && self.since(self.facts.leads_since).0 >= WORD.0 + CONFIRMATION_MAX.0 * 21 / 20
+    }
+
+    pub(crate) fn is_lost(self, node: NodeId) -> bool {
+        self.view.node(node).is_none_or(|node| node.is_lost())
+    }
+
+    /// `true` if the node has reported, and is heard just now.
+    pub(crate) fn answers(self, node: NodeId) -> bool {
+        self.report(node).is_some() && self.silence(node) < SUSPICION_PERIOD
+    }
+
+    pub(crate) fn has_gathered(self) -> bool {
+        self.since(self.facts.leads_since) >= GATHERING
+            || self.view.nodes().all(|node| !node.is_peer() || self.report(node.id).is_some())
+    }
+
+    pub(crate) fn report(self, node: NodeId) -> Option<&'a NodeReport> {
+        self.facts.reports.get(&node).filter(|report| report.is_current)
+    }
+
+    /// The node's volume of that name, as it was last reported.
+    #[must_use]
+    pub fn local(self, name: &str, node: Option<NodeId>) -> Option<&'a LocalVolume> {
+        self.facts.reports.get(&node?)?.volumes.named(name)
+    }
+
+    #[must_use]
+    pub fn replica(self, volume: &Volume, node: Option<NodeId>) -> Option<&'a ReplicaReport> {
+        self.report(node?)?.volumes.replica(volume.id)
+    }
+
+    pub(crate) fn replicas(
+        self,
+        volume: &Volume,
+    ) -> impl Iterator<Item = (NodeId, &'a ReplicaReport)> {
+        let current = self.facts.reports.iter().filter(|(_, report)| report.is_current);
+        current.filter_map(|(node, report)| Some((*node, report.volumes.replica(volume.id)?)))
+    }
+
+    /// The state of the node's part, if that is of the record's generation.
+    pub(crate) fn state(self, volume: &Volume, node: Option<NodeId>) -> Option<ReplicaState> {
+        self.replica(volume, node)
+            .filter(|replica| replica.generation == volume.generation)
+            .map(|replica| replica.state)
+    }
+
+    pub(crate) fn is_open(self, volume: &Volume) -> bool {
+        self.state(volume, volume.home).is_some_and(ReplicaState::is_open)
+    }
+
+    pub(crate) fn problem(self, volume: &Volume, node: Option<NodeId>) -> Option<String> {
+        let problem = self.replica(volume, node)?.problem.as_ref()?;
+        Some(format!("{}: {problem}", self.view.node_name(node?)))
+    }
+
+    /// A duration of the node's report, as it is by now.
+    pub(crate) fn aged(self, node: NodeId, said: Option<Millis>) -> Option<Millis> {
+        Some(Millis(said?.0.saturating_add(self.since(self.report(node)?.at).0)))
+    }
+
+    /// Age of the holder's copy: by its own report, or else by the home's.
+    #[must_use]
+    pub fn copy_age(self, volume: &Volume) -> Option<Millis> {
+        let mut nodes = [volume.holder, volume.home].into_iter().filter(|_| volume.holder_is_whole);
+        nodes.find_map(|node| self.aged(node?, self.replica(volume, node)?.copy_age))
+    }
+
+    /// `true` if no service mounts it and a user has removed its data, or its only node.
+    pub(crate) fn is_abandoned(self, volume: &Volume) -> bool {
+        let is_gone = |home: NodeId| match self.view.node(home) {
+            None => volume.holder.is_none_or(|holder| self.view.node(holder).is_none()),
+            Some(_) => self.is_open(volume) && self.local(&volume.name, volume.home).is_none(),
+        };
+        volume.services.is_empty()
+            && volume.apart.is_empty()
+            && volume.job.is_none()
+            && volume.home.is_none_or(is_gone)
+    }
+}

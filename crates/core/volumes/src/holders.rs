@@ -1,0 +1,70 @@
+//! The node that holds a volume's copy.
+//!
+//! Owns: choosing and replacing it, and when its copy counts. Does not know: moves.
+//! Invariant: a copy counts only once the home knows its holder, and so runs on a lease.
+
+use base::Millis;
+use types::{NodeId, ReplicaState, Volume, VolumePhase};
+
+use crate::group::Group;
+use crate::{Input, Memory};
+
+/// A holder may reboot without its copy being sent anew; one that has failed rests as long.
+const PATIENCE: Millis = Millis::from_secs(600);
+
+pub(crate) fn decide(input: Input<'_>, memory: &mut Memory, group: &mut Group) {
+    for at in 0..group.volumes.len() {
+        let volume = &group.volumes[at];
+        // Without its home a copy cannot be made again.
+        let Some(home) = volume.home.filter(|home| input.answers(*home) && input.is_open(volume))
+        else {
+            continue;
+        };
+        if volume.phase == VolumePhase::Open && volume.target.is_none() {
+            let holder = wanted(input, memory, group, volume, home);
+            set_holder(&mut group.volumes[at], holder);
+        }
+        let volume = &mut group.volumes[at];
+        let is_known = crate::is_stored(input.view, volume)
+            && input
+                .report(home)
+                .is_some_and(|report| report.seen.get(&volume.id) == Some(&volume.version));
+        volume.holder_is_whole |=
+            is_known && input.state(volume, volume.holder) == Some(ReplicaState::Whole);
+    }
+}
+
+fn wanted(
+    input: Input<'_>,
+    memory: &mut Memory,
+    group: &Group,
+    volume: &Volume,
+    home: NodeId,
+) -> Option<NodeId> {
+    if !volume.policy().is_copied || input.is_abandoned(volume) {
+        return None;
+    }
+    let Some(holder) = volume.holder.and_then(|id| input.view.node(id)) else {
+        return group.choose_holder(input, memory, home);
+    };
+    let has_failed = input.problem(volume, volume.holder).is_some();
+    if has_failed {
+        memory.shunned.insert((volume.id, holder.id), Millis(input.monotonic.0 + PATIENCE.0));
+    }
+    let is_gone = holder.is_lost()
+        && (!volume.holder_is_whole || input.now.since(holder.status.since) >= PATIENCE);
+    let is_apart = group.volumes.iter().any(|other| other.holder.is_some_and(|id| id != holder.id));
+    let is_unfit = has_failed
+        || is_gone
+        || is_apart
+        || holder.is_drained()
+        || !group.allows(input.view, holder);
+    // A copy in a bad place is better than none.
+    is_unfit.then(|| group.choose_holder(input, memory, home)).flatten().or(volume.holder)
+}
+
+pub(crate) fn set_holder(volume: &mut Volume, holder: Option<NodeId>) {
+    if volume.holder != holder {
+        (volume.holder, volume.holder_is_whole) = (holder, false);
+    }
+}

@@ -1,0 +1,112 @@
+//! Where volumes and their copies are.
+//!
+//! Owns: home, holder and generation of each volume; moves, failover, and the times of backups.
+//! Does not know: files, rounds, or tasks beyond where they are.
+//! Invariant: volumes that share a task change their home together, in one atom.
+//! Ask again: when a report or the state changes, and twice a second while there are volumes.
+
+mod bind;
+mod facts;
+mod failover;
+mod group;
+mod holders;
+mod jobs;
+mod moves;
+#[cfg(test)]
+mod tests;
+mod words;
+
+use std::collections::BTreeMap;
+
+use base::{Millis, Timestamp};
+use state::{Author, Change, ChangeSet, Snapshot};
+use types::{NodeId, Volume, VolumeId, limits};
+
+pub use facts::{CONFIRMATION_MAX, Facts, NodeReport};
+pub use words::{check_start, check_target, explain, status};
+
+/// Everything that a decision reads.
+#[derive(Clone, Copy)]
+pub struct Input<'a> {
+    pub view: &'a Snapshot,
+    pub facts: &'a Facts,
+    pub now: Timestamp,
+    /// By the clock of `facts`.
+    pub monotonic: Millis,
+}
+
+/// Timers of one leader; the next one begins them anew.
+#[derive(Debug, Default)]
+pub struct Memory {
+    /// Nodes that have failed to take a volume, and until when they are not chosen again.
+    shunned: BTreeMap<(VolumeId, NodeId), Millis>,
+    /// Beginnings of the waits for a last round.
+    sealing: BTreeMap<VolumeId, Millis>,
+}
+
+/// Decides the next step of every volume.
+#[must_use]
+pub fn decide(input: Input<'_>, memory: &mut Memory) -> Vec<ChangeSet> {
+    if input.view.format_level() < limits::PEERS_LEVEL {
+        return Vec::new();
+    }
+    memory.shunned.retain(|_, until| *until > input.monotonic);
+    let mut atoms = Vec::new();
+    let mut balancing = Vec::new();
+    for mut group in group::groups(input.view, bind::records(input)) {
+        // A step is decided on stored records: nodes answer to their versions.
+        if group.volumes.iter().all(|volume| is_stored(input.view, volume))
+            && !input.view.is_settling(input.now)
+        {
+            group.volumes.iter_mut().for_each(|volume| jobs::decide(input, volume));
+            moves::decide(input, memory, &mut group, &mut balancing);
+            failover::decide(input, &mut group);
+            holders::decide(input, memory, &mut group);
+        }
+        let changes: Vec<Change> =
+            group.volumes.into_iter().filter_map(|volume| change(input, volume)).collect();
+        if !changes.is_empty() {
+            atoms.push(ChangeSet { author: Author::Dispatch, changes });
+        }
+    }
+    atoms
+}
+
+fn is_stored(view: &Snapshot, volume: &Volume) -> bool {
+    view.volume(&volume.name).is_some_and(|stored| **stored == *volume)
+}
+
+fn change(input: Input<'_>, volume: Volume) -> Option<Change> {
+    if !is_stored(input.view, &volume) {
+        return Some(Change::SetVolume(Box::new(volume)));
+    }
+    let is_over = input.is_abandoned(&volume)
+        && volume.holder.is_none()
+        && !input.replicas(&volume).any(|(_, replica)| replica.state.is_copy());
+    is_over.then_some(Change::RemoveVolume { name: volume.name, version: volume.version })
+}
+
+/// `true` if the node is to be given the volume's record, and so acts on it.
+#[must_use]
+pub fn concerns(input: Input<'_>, volume: &Volume, node: NodeId) -> bool {
+    let has_role = volume.home == Some(node) || volume.holder == Some(node);
+    match input.replica(volume, Some(node)) {
+        // The record of a restored file may name a home that the data has left.
+        None => {
+            has_role
+                && (input.view.awaited().is_empty()
+                    || volume.backup_done.is_none()
+                        && input
+                            .view
+                            .restoration()
+                            .is_some_and(|restored| volume.backup_tried > restored.at))
+        }
+        // The record is about to follow this node's data.
+        Some(replica) if !replica.state.is_copy() && replica.generation >= volume.generation => {
+            volume.home == Some(node)
+        }
+        Some(replica) if has_role || !replica.state.is_copy() => true,
+        // The node would delete its copy, which may be the last of the data.
+        Some(_) => input.is_open(volume) && (volume.holder.is_none() || volume.holder_is_whole),
+    }
+}

@@ -1,0 +1,216 @@
+//! Planned moves: copy, stop, copy the rest, open.
+//!
+//! Owns: why a group moves, and the order of the steps. Does not know: how tasks are stopped.
+//! Invariant: the home changes only after it has sealed every volume; until then a move can be
+//! given up, and the tasks start where they were.
+
+use base::Millis;
+use types::{
+    ArrivalKind, JobOutcome, NodeId, ReplicaState, ServiceId, Volume, VolumeArrival, VolumePhase,
+};
+
+use crate::group::{Group, is_in_use, tasks};
+use crate::holders::set_holder;
+use crate::{Input, Memory};
+
+/// Tasks stand still meanwhile, and the last round is a small one.
+const SEALING_MAX: Millis = Millis::from_secs(120);
+/// Until a move that has failed is tried again unasked.
+const RETRY: Millis = Millis::from_secs(30);
+
+/// `balancing`: services of which a volume has begun to move in this turn.
+pub(crate) fn decide(
+    input: Input<'_>,
+    memory: &mut Memory,
+    group: &mut Group,
+    balancing: &mut Vec<ServiceId>,
+) {
+    if group.volumes.iter().any(|volume| volume.phase == VolumePhase::Opening) {
+        for volume in group.volumes.iter_mut().filter(|one| one.phase == VolumePhase::Opening) {
+            if input.is_open(volume) {
+                volume.phase = VolumePhase::Open;
+            }
+        }
+        return;
+    }
+    // A failed move is shown for as long as it is not tried again.
+    for volume in &mut group.volumes {
+        let id = volume.id;
+        volume.outcome.take_if(|outcome| {
+            outcome.number == 0 && memory.shunned.keys().all(|(of, _)| *of != id)
+        });
+    }
+    let mut asked: Vec<NodeId> = group.volumes.iter().filter_map(|volume| volume.target).collect();
+    asked.dedup();
+    let Some(target) =
+        asked.first().copied().or_else(|| own_target(input, memory, group, balancing))
+    else {
+        return;
+    };
+    let is_moving = |volume: &Volume| volume.job.is_none() && volume.phase != VolumePhase::Open;
+    let is_redirected = asked.len() > 1
+        || group.volumes.iter().any(|one| is_moving(one) && one.holder != Some(target));
+    match obstacle(input, memory, group, target) {
+        _ if is_redirected => give_up(input, memory, group, target, "the move was called off"),
+        Some(why) => give_up(input, memory, group, target, &why),
+        None => step(input, group, target),
+    }
+}
+
+fn leaves(volume: &Volume, target: NodeId) -> bool {
+    volume.home.is_some_and(|home| home != target)
+}
+
+fn step(input: Input<'_>, group: &mut Group, target: NodeId) {
+    let has_job = group.volumes.iter().any(|volume| volume.job.is_some());
+    group
+        .volumes
+        .iter_mut()
+        .for_each(|volume| volume.target = leaves(volume, target).then_some(target));
+    let mut leaving: Vec<&mut Volume> =
+        group.volumes.iter_mut().filter(|volume| leaves(volume, target)).collect();
+    let Some(phase) = leaving.iter().map(|volume| volume.phase).min_by_key(|phase| *phase as u8)
+    else {
+        return;
+    };
+    leaving.retain(|volume| volume.phase == phase);
+    let is_done = |volume: &&mut Volume| match phase {
+        VolumePhase::CatchingUp => {
+            input.state(volume, volume.home) == Some(ReplicaState::CaughtUp { holder: target })
+        }
+        VolumePhase::Stopping => !is_in_use(input.view, volume),
+        VolumePhase::Sealing => {
+            input.state(volume, volume.home)
+                == Some(ReplicaState::Sealed { version: volume.version })
+                && input.state(volume, Some(target)) == Some(ReplicaState::Whole)
+        }
+        _ => true,
+    };
+    if has_job || !input.answers(target) || !leaving.iter().all(is_done) {
+        return;
+    }
+    for volume in leaving {
+        set_holder(volume, Some(target));
+        match phase {
+            VolumePhase::Open => volume.phase = VolumePhase::CatchingUp,
+            VolumePhase::CatchingUp => volume.phase = VolumePhase::Stopping,
+            VolumePhase::Stopping => volume.phase = VolumePhase::Sealing,
+            _ => {
+                arrive(input, volume, target, ArrivalKind::Move);
+                volume.outcome.take_if(|outcome| outcome.number == 0);
+            }
+        }
+    }
+}
+
+/// Begins the next generation on another node.
+pub(crate) fn arrive(input: Input<'_>, volume: &mut Volume, node: NodeId, kind: ArrivalKind) {
+    let from = volume.home.replace(node);
+    volume.arrival =
+        from.map(|from| VolumeArrival { from, at: input.now, kind, copy_of: None, loss: None });
+    volume.generation += 1;
+    (volume.phase, volume.target, volume.accepts_loss) = (VolumePhase::Opening, None, false);
+    set_holder(volume, None);
+}
+
+fn obstacle(
+    input: Input<'_>,
+    memory: &mut Memory,
+    group: &Group,
+    target: NodeId,
+) -> Option<String> {
+    group.volumes.iter().filter(|volume| leaves(volume, target)).find_map(|volume| {
+        if volume.phase != VolumePhase::Sealing {
+            memory.sealing.remove(&volume.id);
+        } else if memory.sealing.entry(volume.id).or_insert(input.monotonic).0 + SEALING_MAX.0
+            <= input.monotonic.0
+        {
+            return Some("the last round has not arrived in time".to_owned());
+        }
+        [volume.home?, target].into_iter().find_map(|node| match input.is_lost(node) {
+            true => Some(format!("{} is down", input.view.node_name(node))),
+            false => input.problem(volume, Some(node)),
+        })
+    })
+}
+
+fn give_up(input: Input<'_>, memory: &mut Memory, group: &mut Group, target: NodeId, why: &str) {
+    for volume in &mut group.volumes {
+        memory.shunned.insert((volume.id, target), Millis(input.monotonic.0 + RETRY.0));
+        volume.target = None;
+        if volume.job.is_none() {
+            volume.phase = VolumePhase::Open;
+        }
+        volume.outcome = Some(JobOutcome { number: 0, result: Err(format!("not moved: {why}")) });
+    }
+}
+
+/// `true` if the group's tasks cannot stay on, or start on, this home.
+pub(crate) fn must_leave(input: Input<'_>, group: &Group, home: NodeId) -> bool {
+    let waits = || {
+        group
+            .volumes
+            .iter()
+            .flat_map(|volume| tasks(input.view, volume))
+            .any(|task| task.node.is_none())
+    };
+    let is_followed = group.volumes.iter().any(|volume| !volume.services.is_empty());
+    is_followed
+        && input.view.node(home).is_some_and(|node| {
+            let is_paused = node.spec.availability == types::Availability::Pause;
+            node.is_drained() || !group.allows(input.view, node) || is_paused && waits()
+        })
+}
+
+/// The target of a move that nobody has asked for by name.
+fn own_target(
+    input: Input<'_>,
+    memory: &Memory,
+    group: &Group,
+    balancing: &mut Vec<ServiceId>,
+) -> Option<NodeId> {
+    let placed = || group.volumes.iter().filter(|volume| volume.home.is_some());
+    if !placed().all(|volume| input.is_open(volume)) {
+        return None;
+    }
+    let home = placed()
+        .max_by_key(|volume| {
+            input.local(&volume.name, volume.home).and_then(|local| local.size_bytes)
+        })?
+        .home?;
+    if must_leave(input, group, home) {
+        let rank = |node: &NodeId| {
+            (placed().all(|volume| volume.holder != Some(*node)), input.view.usage(*node).tasks)
+        };
+        return group.candidates(input, memory, home).iter().map(|node| node.id).min_by_key(rank);
+    }
+    if placed()
+        .any(|volume| leaves(volume, home) && !memory.shunned.contains_key(&(volume.id, home)))
+    {
+        return Some(home);
+    }
+    let wants_balance = |id: &&ServiceId| {
+        input
+            .view
+            .service(**id)
+            .and_then(|service| service.balance)
+            .is_some_and(|balance| balance.moves > 0)
+    };
+    let service = *placed().flat_map(|volume| &volume.services).find(wants_balance)?;
+    let is_busy = balancing.contains(&service)
+        || input
+            .view
+            .volumes()
+            .any(|volume| volume.services.contains(&service) && volume.target.is_some())
+        || input
+            .view
+            .tasks_of_service(service)
+            .any(|task| task.is_active() && task.status.state != types::TaskState::Running);
+    let count = |node: &NodeId| {
+        input.view.placed(service).find(|(id, _)| id == node).map_or(0, |(_, count)| count)
+    };
+    let target = group.candidates(input, memory, home).iter().map(|node| node.id).min_by_key(count);
+    target
+        .filter(|target| !is_busy && count(target) + 1 < count(&home))
+        .inspect(|_| balancing.push(service))
+}

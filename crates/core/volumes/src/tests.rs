@@ -1,0 +1,216 @@
+//! First homes, refusals and the conditions of a failover. Whole runs are the simulation's.
+
+use std::sync::Arc;
+
+use state::Stamp;
+use testkit::{apply, fixture, node_id, service_id};
+use types::{
+    ArrivalKind, LocalVolume, Mount, NodeState, NodeStatus, ReplicaReport, ReplicaState,
+    ServiceSpec, VolumeAction, VolumeOptions,
+};
+
+use super::*;
+
+struct Scene {
+    view: Snapshot,
+    facts: Facts,
+    now: Timestamp,
+    monotonic: Millis,
+}
+
+fn mounting(spec: &ServiceSpec, source: &str, labels: &str) -> ServiceSpec {
+    let pairs = labels.split(',').filter_map(|pair| pair.split_once('='));
+    let labels = pairs.map(|(key, value)| (format!("shoal.{key}"), value.to_owned())).collect();
+    let (mut spec, volume) =
+        (spec.clone(), Some(VolumeOptions { labels, ..VolumeOptions::default() }));
+    spec.task.container.mounts =
+        vec![Mount { source: source.into(), target: "/data".into(), volume, ..Mount::default() }];
+    spec
+}
+
+impl Scene {
+    /// Node a has the volume `data`, which all services mount; c is in another zone.
+    fn new(services: &str, labels: &str) -> Self {
+        let made = fixture(&format!(
+            "node a ready\nnode b ready\nnode c ready label.zone=far\n{services}"
+        ));
+        let mut scene = Self {
+            view: made.view,
+            facts: Facts::default(),
+            now: made.now,
+            monotonic: Millis(100_000),
+        };
+        for service in scene.view.clone().services() {
+            let spec = Arc::new(mounting(&service.spec, "data", labels));
+            apply(
+                &mut scene.view,
+                Author::Api,
+                Change::UpdateService { id: service.id, expect: service.meta.spec_version, spec },
+            );
+        }
+        for node in ["b", "c"] {
+            scene.report(node);
+        }
+        scene
+            .report("a")
+            .volumes
+            .local
+            .push(LocalVolume { name: "data".into(), ..LocalVolume::default() });
+        scene
+    }
+
+    fn report(&mut self, node: &str) -> &mut NodeReport {
+        self.facts.heard.insert(node_id(node), self.monotonic);
+        let report = self.facts.reports.entry(node_id(node)).or_default();
+        (report.at, report.is_current) = (self.monotonic, true);
+        report
+    }
+
+    fn has(&mut self, node: &str, state: ReplicaState) -> &mut ReplicaReport {
+        let volume = Volume::clone(self.view.volume("data").unwrap());
+        let report = self.report(node);
+        report.seen.insert(volume.id, volume.version);
+        report.volumes.replicas =
+            vec![ReplicaReport::new(volume.id, volume.name, volume.generation, state)];
+        &mut report.volumes.replicas[0]
+    }
+
+    fn input(&self) -> Input<'_> {
+        Input { view: &self.view, facts: &self.facts, now: self.now, monotonic: self.monotonic }
+    }
+
+    fn settle(&mut self) -> Volume {
+        for _ in 0..10 {
+            let Some(atom) = decide(self.input(), &mut Memory::default()).pop() else {
+                return Volume::clone(self.view.volume("data").unwrap());
+            };
+            self.view
+                .apply(
+                    Stamp { index: self.view.index() + 1, time: self.now },
+                    &atom,
+                    &mut Vec::new(),
+                )
+                .unwrap();
+        }
+        panic!("the decisions do not end");
+    }
+
+    /// The home of a copied volume has been silent for so long, and the copy is that old.
+    fn stranded(silence: u64, age: u64) -> Self {
+        let mut scene = Self::new("service db replicas=1", "copies=1");
+        scene.settle();
+        scene.has("a", ReplicaState::Open);
+        assert_eq!(scene.settle().holder, Some(node_id("c")));
+        scene.has("c", ReplicaState::Whole);
+        assert!(!scene.settle().holder_is_whole, "the home does not know its holder yet");
+        scene.has("a", ReplicaState::Open);
+        assert!(scene.settle().holder_is_whole);
+        scene.monotonic.0 += silence;
+        scene.facts.reports.remove(&node_id("a"));
+        let status = NodeStatus { state: NodeState::Down, ..NodeStatus::default() };
+        apply(
+            &mut scene.view,
+            Author::Dispatch,
+            Change::SetNodeStatus { id: node_id("a"), status },
+        );
+        scene.has("c", ReplicaState::Whole).copy_age = Some(Millis(age));
+        scene
+    }
+}
+
+#[test]
+fn a_failover_waits_for_the_leases_of_this_leader_and_the_last_one() {
+    assert_eq!(Scene::stranded(15_749, 20_000).settle().generation, 1);
+    let mut scene = Scene::stranded(16_000, 20_000);
+    scene.facts.leads_since = Millis(100_000);
+    assert_eq!(scene.settle().generation, 1);
+    scene.facts.leads_since = Millis::ZERO;
+    let volume = scene.settle();
+    assert_eq!((volume.home, volume.generation), (Some(node_id("c")), 2));
+    assert_eq!(volume.arrival.unwrap().loss, Some(Millis(5_000)));
+}
+
+#[test]
+fn an_old_copy_opens_only_when_a_user_accepts_the_loss() {
+    let mut scene = Scene::stranded(16_000, 85_000);
+    let volume = scene.settle();
+    assert!(status(scene.input(), &volume)[0].contains("lacks up to 70 s, 30 s are allowed"));
+    apply(
+        &mut scene.view,
+        Author::Api,
+        Change::SetVolume(Box::new(Volume { accepts_loss: true, ..volume })),
+    );
+    assert_eq!(scene.settle().arrival.unwrap().kind, ArrivalKind::Failover);
+}
+
+#[test]
+fn a_home_that_its_holder_hears_keeps_its_volume_and_no_copy_is_deleted() {
+    let mut scene = Scene::stranded(60_000, 2_000);
+    scene.report("c").volumes.replicas[0].home_silence = Some(Millis(500));
+    scene.has("b", ReplicaState::Whole);
+    let volume = scene.settle();
+    assert!(volume.generation == 1 && !concerns(scene.input(), &volume, node_id("b")));
+}
+
+#[test]
+fn newer_data_than_the_record_knows_wins() {
+    let mut scene = Scene::new("service db replicas=1", "");
+    assert_eq!(scene.settle().home, Some(node_id("a")));
+    scene.has("b", ReplicaState::Open).generation = 4;
+    let volume = scene.settle();
+    assert_eq!((volume.home, volume.generation), (Some(node_id("b")), 4));
+}
+
+#[test]
+fn services_on_different_nodes_keep_their_own_volumes_of_one_name() {
+    let services = "service x replicas=1 constraint=node.hostname==a\n\
+                    service y replicas=1 constraint=node.hostname==b";
+    let volume = Scene::new(services, "").settle();
+    assert_eq!((volume.services.len(), volume.apart.len()), (1, 1));
+}
+
+#[test]
+fn a_share_is_not_followed() {
+    let mut scene = Scene::new("service db replicas=1", "");
+    scene.report("a").volumes.local[0].is_external = true;
+    assert_eq!(scene.settle().apart, [service_id("db")]);
+}
+
+#[test]
+fn a_backup_is_due_once_and_its_failure_is_shown() {
+    let mut scene = Scene::new("service db replicas=1", "backup=/mnt");
+    scene.settle();
+    scene.has("a", ReplicaState::Open);
+    assert_eq!(scene.settle().job, None);
+    scene.now = scene.now + Millis::from_secs(3 * 86_400);
+    let job = scene.settle().job.unwrap();
+    assert_eq!(job.action, VolumeAction::Backup);
+    scene.has("a", ReplicaState::Open).outcome =
+        Some(types::JobOutcome { number: job.number, result: Err("full".into()) });
+    let volume = scene.settle();
+    assert_eq!(
+        (status(scene.input(), &volume), volume.backup_done),
+        (vec!["not backed up: full".to_owned()], None)
+    );
+}
+
+#[test]
+fn labels_without_an_effect_are_refused() {
+    for (service, source, labels, words) in [
+        ("replicas=2", "data", "copies=1", "NAME-{{.Task.Slot}}"),
+        ("replicas=1", "{{.Node.ID}}", "copies=1", "placeholders"),
+        ("replicas=1", "", "backup=/mnt", "with a name"),
+        ("replicas=1 update.order=start-first", "data", "copies=1", "stop-first"),
+        ("job=1/1", "data", "copies=1", "replicated service"),
+        ("replicas=1", "data", "copies=2", "0 or 1"),
+        ("replicas=1", "data", "max-loss=9s", "needs shoal.copies"),
+        ("replicas=1", "data", "backup=/mnt,backup-keep=7é", "7d 4w 12m"),
+        ("replicas=2", "data-{{ .Task.Slot }}", "copies=1", "is taken"),
+    ] {
+        let view = fixture(&format!("service db {service}")).view;
+        let checked =
+            mounting(&view.services().next().unwrap().spec, source, labels).check_volumes(3);
+        let said = checked.map_or_else(|fault| fault.message, |()| "is taken".into());
+        assert!(said.contains(words), "{labels}: {said}");
+    }
+}

@@ -1,0 +1,139 @@
+//! The words for a volume: how old its copy is, what was lost, and why something waits.
+//!
+//! Owns: those sentences, and the refusals of commands. Does not know: who shows them.
+//! Invariant: a reason comes from the very function that the decision uses.
+
+use base::Millis;
+use types::{ArrivalKind, Node, NodeId, Volume, VolumeAction, VolumePhase, VolumePolicy};
+
+use crate::group::Group;
+use crate::{Input, Memory, failover, moves};
+
+pub(crate) fn seconds(time: Millis) -> String {
+    format!("{} s", time.0.div_ceil(1_000))
+}
+
+fn name(input: Input<'_>, node: Option<NodeId>) -> String {
+    node.map_or_else(|| "no node yet".to_owned(), |node| input.view.node_name(node))
+}
+
+/// Checks a move before it is asked for.
+///
+/// # Errors
+/// In words: why the node cannot take the volume.
+pub fn check_target(input: Input<'_>, volume: &Volume, node: &Node) -> Result<(), &'static str> {
+    volume
+        .home
+        .and_then(|home| input.report(home))
+        .ok_or("its present node is away, or of an older release")?;
+    Group::of(input.view, volume).check_node(input, node)
+}
+
+/// Checks a start without the home, and returns what keeps it from happening unasked.
+///
+/// # Errors
+/// In words: why accepting a loss would not help.
+pub fn check_start(input: Input<'_>, volume: &Volume) -> Result<Option<String>, &'static str> {
+    if !failover::is_stranded(input, volume) {
+        return Err("its node is not down");
+    }
+    let group = Group::of(input.view, volume);
+    failover::refuge(input, &group).map(|_| failover::obstacle(input, &group))
+}
+
+/// Everything about the volume that is under way or wrong; empty if all is well.
+#[must_use]
+pub fn status(input: Input<'_>, volume: &Volume) -> Vec<String> {
+    let (group, home) = (Group::of(input.view, volume), name(input, volume.home));
+    if failover::is_stranded(input, volume) {
+        let way =
+            format!("bring {home} back, or run `shoal volume start {} --accept-loss`", volume.name);
+        return vec![match failover::obstacle(input, &group) {
+            Some(why) => format!("{home} is down and {why}: {way}"),
+            None if volume.services.is_empty() => {
+                format!("{home} is down: the copy opens when a service needs it")
+            }
+            None => format!("{home} is down: the copy opens when its lease has run out"),
+        }];
+    }
+    let mut lines = Vec::new();
+    lines.extend(VolumePolicy::parse(&volume.labels).err().map(|fault| fault.to_string()));
+    lines.extend(volume.target.map(|_| format!("moves to {}", name(input, volume.target))));
+    lines.extend((volume.phase == VolumePhase::Opening).then(|| format!("opens on {home}")));
+    lines.extend(volume.job.as_ref().map(|job| match job.action {
+        VolumeAction::Backup => "is being backed up".to_owned(),
+        _ => "is being restored".to_owned(),
+    }));
+    if let Some(id) =
+        volume.home.filter(|id| volume.target.is_none() && moves::must_leave(input, &group, *id))
+    {
+        if input.report(id).is_none() {
+            lines.push(format!("cannot leave {home}, which is away or of an older release"));
+        } else if group.candidates(input, &Memory::default(), id).is_empty() {
+            lines.push(format!("has to leave {home}, and no other node can take it"));
+        }
+    }
+    lines.extend(of_copy(input, volume, &group));
+    lines.extend(
+        [volume.home, volume.holder].into_iter().filter_map(|node| input.problem(volume, node)),
+    );
+    lines.extend(volume.outcome.clone().and_then(|outcome| outcome.result.err()));
+    lines.extend(input.replica(volume, volume.home).and_then(|replica| replica.remark.clone()));
+    lines
+}
+
+fn of_copy(input: Input<'_>, volume: &Volume, group: &Group) -> Option<String> {
+    let policy = Some(volume.policy())
+        .filter(|policy| policy.is_copied && volume.phase == VolumePhase::Open)?;
+    let holder = name(input, volume.holder);
+    // A round takes time, too.
+    let late = input
+        .copy_age(volume)
+        .filter(|age| age.0 > policy.round_period().0 + policy.max_loss.0 / 3);
+    Some(match (volume.holder, late) {
+        (None, _) => "no other node takes a copy yet".to_owned(),
+        (Some(id), _) if input.is_lost(id) => format!("{holder}, which has the copy, is down"),
+        _ if !volume.holder_is_whole => format!("the first copy is on its way to {holder}"),
+        (_, Some(age)) => {
+            format!("the copy is {} old, {} are allowed", seconds(age), seconds(policy.max_loss))
+        }
+        _ => {
+            let bare = group.volumes.iter().find(|other| !other.policy().is_copied)?;
+            format!(
+                "does not fail over unasked: its task also needs {}, which has no copy",
+                bare.name
+            )
+        }
+    })
+}
+
+/// Lines for `explain`, each with the volume's name.
+#[must_use]
+pub fn explain(input: Input<'_>, volume: &Volume) -> Vec<String> {
+    let copy = match input.copy_age(volume) {
+        Some(age) => format!("its copy on {} is {} old", name(input, volume.holder), seconds(age)),
+        None if volume.holder_is_whole => format!("its copy is on {}", name(input, volume.holder)),
+        None => "it has no copy".to_owned(),
+    };
+    let mut lines = vec![format!("on {}; {copy}", name(input, volume.home))];
+    lines.extend(volume.arrival.map(|arrival| {
+        let (from, at) = (input.view.node_name(arrival.from), arrival.at);
+        match (arrival.kind, arrival.copy_of.zip(arrival.loss)) {
+            (ArrivalKind::Move, _) => format!("moved from {from} at {at}, nothing was lost"),
+            (ArrivalKind::Empty, _) => {
+                format!("began at {at} without the data of {from}, which is kept there")
+            }
+            (_, None) => {
+                format!("opened at {at} from a copy of unknown age; newer data is kept on {from}")
+            }
+            (_, Some((moment, loss))) => format!(
+                "the copy of {moment}. At most {} of writes are lost; if {from} was only cut off, \
+                 they are kept there, with those that came later",
+                seconds(loss)
+            ),
+        }
+    }));
+    lines.extend(volume.backup_done.map(|at| format!("last backed up at {at}")));
+    lines.extend(status(input, volume));
+    lines.into_iter().map(|line| format!("{}: {line}", volume.name)).collect()
+}

@@ -1,0 +1,230 @@
+//! Volumes in the agent's loop: orders to their keeper, its reports to the managers.
+//!
+//! Owns: the stored orders, and the newest answers. Does not know: what the keeper does.
+//! Invariant: orders are on disk before anybody sees them, and their secrets never are.
+
+use std::collections::BTreeMap;
+
+use base::Millis;
+use ports::network::Network;
+use ports::runtime::Runtime;
+use ports::volumes::{BackupKeys, HolderAnswer, VolumeOrder};
+use ports::{Clock, SessionDialer};
+use tokio::sync::watch;
+use types::{MountKind, NodeVolumes, Secret, ServiceId, TaskSpec, VolumeId, VolumePolicy};
+use wire::v1::node_message::Message as Out;
+use wire::v1::{self, ManagerMessage, NodeMessage};
+
+use super::Agent;
+use crate::db::{Batch, DbError};
+use crate::logs::LogUplink;
+use crate::volumes::{Standing, Standings, TaskVolumes, VolumeEnds};
+
+/// Free room is reported to this many leading bits, so that an idle node sends nothing.
+const FREE_BITS: u32 = 5;
+
+pub(super) struct Volumes {
+    orders: watch::Sender<Vec<VolumeOrder>>,
+    report: watch::Receiver<Option<NodeVolumes>>,
+    reported_at: Millis,
+    answers: watch::Receiver<BTreeMap<VolumeId, HolderAnswer>>,
+    /// The newest answered question, by volume and generation.
+    asked: BTreeMap<(VolumeId, u64), Millis>,
+    standings: watch::Sender<Standings>,
+    sent: Option<v1::NodeVolumes>,
+    may_differ: bool,
+}
+
+impl Volumes {
+    pub(super) fn new(stored: &[v1::VolumeOrder]) -> (Self, VolumeEnds) {
+        let orders = watch::Sender::new(read(stored));
+        let ends = VolumeEnds {
+            orders: orders.subscribe(),
+            report: watch::Sender::default(),
+            answers: watch::Sender::default(),
+        };
+        let volumes = Self {
+            orders,
+            report: ends.report.subscribe(),
+            reported_at: Millis::ZERO,
+            answers: ends.answers.subscribe(),
+            asked: BTreeMap::new(),
+            standings: watch::Sender::default(),
+            sent: None,
+            may_differ: false,
+        };
+        (volumes, ends)
+    }
+
+    /// Waits for a word of the keeper.
+    pub(super) async fn changed(&mut self, clock: &impl Clock) {
+        tokio::select! {
+            biased;
+            Ok(()) = self.report.changed() => {
+                (self.reported_at, self.may_differ) = (clock.monotonic(), true);
+            }
+            Ok(()) = self.answers.changed() => {}
+            else => std::future::pending().await,
+        }
+    }
+
+    pub(super) fn forget_sent(&mut self) {
+        (self.sent, self.may_differ) = (None, true);
+    }
+
+    pub(super) fn take_leases(&mut self, answer: &v1::HeartbeatAck) {
+        for key in answer
+            .leases
+            .iter()
+            .filter_map(|one| Some((VolumeId::from_bytes(&one.id)?, one.number)))
+        {
+            let asked = self.asked.entry(key).or_default();
+            *asked = Millis(answer.asked_ms).max(*asked);
+        }
+    }
+
+    fn standings(&mut self) -> BTreeMap<String, Standing> {
+        let (known, mut standings) = (std::mem::take(&mut self.asked), BTreeMap::new());
+        for VolumeOrder { volume, .. } in self.orders.borrow().iter() {
+            let key = (volume.id, volume.generation);
+            let answer = self.answers.borrow().get(&volume.id).copied();
+            let answer = answer.filter(|one| {
+                (Some(one.holder), one.generation) == (volume.holder, volume.generation)
+            });
+            let asked = known.get(&key).copied().max(answer.map(|one| one.asked));
+            self.asked.extend(asked.map(|asked| (key, asked)));
+            let report = self.report.borrow();
+            let replica = report.as_ref().and_then(|report| report.replica(volume.id));
+            let is_open = replica
+                .is_some_and(|one| one.generation == volume.generation && one.state.is_open());
+            standings
+                .insert(volume.name.clone(), Standing { volume: volume.clone(), is_open, asked });
+        }
+        standings
+    }
+
+    /// The report, if the session does not have it.
+    fn news(&mut self, now: Millis) -> Option<v1::NodeVolumes> {
+        // A newer one has its own time, which the next turn notes.
+        if self.report.has_changed().unwrap_or(false) || !std::mem::take(&mut self.may_differ) {
+            return None;
+        }
+        let mut form = v1::NodeVolumes::from(self.report.borrow().clone()?);
+        form.free_bytes &=
+            !u64::MAX.checked_shr(form.free_bytes.leading_zeros() + FREE_BITS).unwrap_or(0);
+        form.local.truncate(types::limits::REPORTED_VOLUMES_MAX);
+        form.local
+            .iter_mut()
+            .for_each(|local| local.labels.retain(|label, _| VolumePolicy::reads(label)));
+        let seen = |order: &VolumeOrder| v1::VolumeNumber {
+            id: wire::bytes_of(order.volume.id.0),
+            number: order.volume.version,
+        };
+        form.seen = self.orders.borrow().iter().map(seen).collect();
+        // Equal ages at another time are news.
+        let has_ages = form.replicas.iter().any(|one| one.copy_age_ms.is_some());
+        let is_new = self.sent.replace(form.clone()).as_ref() != Some(&form) || has_ages;
+        is_new
+            .then(|| v1::NodeVolumes { delay_ms: now.0.saturating_sub(self.reported_at.0), ..form })
+    }
+}
+
+fn read(orders: &[v1::VolumeOrder]) -> Vec<VolumeOrder> {
+    let one = |form: v1::VolumeOrder| {
+        let volume = types::Volume::try_from(form.volume?)
+            .inspect_err(|fault| tracing::error!(%fault, "volume passed over"));
+        let keys = |password| BackupKeys {
+            password: Secret(password),
+            target_secret: form.target_secret.map(Secret),
+        };
+        Some(VolumeOrder {
+            volume: volume.ok()?,
+            holder_address: form.holder_address,
+            backup_keys: form.password.map(keys),
+        })
+    };
+    orders.iter().cloned().filter_map(one).collect()
+}
+
+impl<R, N, C, D> Agent<R, N, C, D>
+where
+    R: Runtime,
+    N: Network,
+    C: Clock,
+    D: SessionDialer<NodeMessage, ManagerMessage> + LogUplink,
+{
+    pub(super) fn take_volume_orders(
+        &mut self,
+        mut forms: Vec<v1::VolumeOrder>,
+    ) -> Result<(), DbError> {
+        let orders = read(&forms);
+        forms.iter_mut().for_each(|form| (form.password, form.target_secret) = (None, None));
+        if forms != self.stored.volumes {
+            self.fetch_ahead(&forms);
+            self.stored.volumes = forms;
+            self.db.write(&Batch { node: Some(self.stored.clone()), ..Batch::default() })?;
+        }
+        // A task may wait for its first lease.
+        let is_leased = orders
+            .iter()
+            .any(|order| order.volume.home == Some(self.node_id) && order.volume.is_leased());
+        self.volumes.orders.send_replace(orders);
+        self.volumes.may_differ = true;
+        if is_leased {
+            self.beat();
+        }
+        Ok(())
+    }
+
+    /// Spares a move or a failover the wait for an image that needs no login.
+    fn fetch_ahead(&mut self, orders: &[v1::VolumeOrder]) {
+        let Some(links) = &self.node.images else { return };
+        let is_new =
+            |image: &&String| self.stored.volumes.iter().all(|known| !known.images.contains(image));
+        for image in orders.iter().flat_map(|order| &order.images).filter(is_new) {
+            let fetching = (links.provider)(image.clone(), None);
+            self.loops.spawn(async move {
+                if let Err(error) = fetching.await {
+                    tracing::debug!(%error, "the image of a copied volume comes with its task");
+                }
+            });
+        }
+    }
+
+    /// Brings the task loops and the session up to date.
+    pub(super) fn follow_volumes(&mut self) {
+        let survivors = self.survivors().filter_map(|id| self.tasks.get(&id));
+        let of_survivors = survivors
+            .filter(|task| task.status.state == types::TaskState::Running)
+            .flat_map(|task| task.mounted.clone())
+            .collect();
+        let new = Standings { volumes: self.volumes.standings(), of_survivors };
+        if *self.volumes.standings.borrow() != new {
+            self.volumes.standings.send_replace(new);
+        }
+        if let Some(report) = self.volumes.news(self.node.clock.monotonic()) {
+            self.send(Out::Volumes(report));
+        }
+    }
+
+    pub(super) fn volumes_of(
+        &self,
+        service: ServiceId,
+        spec: &TaskSpec,
+        assignment: &v1::TaskAssignment,
+    ) -> TaskVolumes {
+        let named = spec
+            .container
+            .mounts
+            .iter()
+            .filter(|mount| mount.kind == MountKind::Volume && !mount.source.is_empty());
+        TaskVolumes {
+            node: self.node_id,
+            service,
+            mounted: named.map(|mount| mount.source.clone()).collect(),
+            followed: assignment.volumes.clone(),
+            standings: self.volumes.standings.subscribe(),
+            given: None,
+        }
+    }
+}

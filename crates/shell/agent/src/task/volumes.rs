@@ -1,0 +1,96 @@
+//! The steps of a task that has volumes of the cluster.
+//!
+//! Owns: the wait for them, and handing the lease to the runtime. Does not know: its length.
+//! Invariant: a container has its lease before it starts, and keeps it while it stops.
+
+use std::sync::Arc;
+
+use base::Millis;
+use lifecycle::Observation;
+use ports::Clock;
+use ports::network::Network;
+use ports::runtime::Runtime;
+use types::TaskStatus;
+use types::volume_policy::LEASE;
+
+use super::{Node, Outcome, TaskLoop, is_wanted};
+use crate::volumes::{Lease, TaskVolumes};
+
+impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
+    pub(super) async fn wait_for_volumes(&mut self) {
+        while let Some(why) = self.volumes.obstacle(self.node.clock.monotonic()) {
+            if self.status.message.as_deref() != Some(&why) {
+                self.report(TaskStatus { message: Some(why.into()), ..self.status.clone() }).await;
+            }
+            changed(&mut self.volumes).await;
+        }
+    }
+
+    /// `false` when the task is no longer wanted.
+    pub(super) async fn take_volumes(&mut self) -> bool {
+        if self.volumes.mounted.is_empty() {
+            return true;
+        }
+        let mut wanted = self.wanted.clone();
+        tokio::select! {
+            biased;
+            _ = wanted.wait_for(|wanted| !is_wanted(*wanted)) => return false,
+            () = self.wait_for_volumes() => {}
+        }
+        renew(&self.node, &self.id(), &mut self.volumes).await;
+        true
+    }
+
+    /// A database may take longer to stop than its lease lasts.
+    pub(super) async fn stop_with_lease(&mut self) -> Outcome {
+        let keeping = self.keep_lease();
+        tokio::select! {
+            biased;
+            never = keeping => match never {},
+            outcome = self.stop() => outcome,
+        }
+    }
+
+    pub(super) async fn wait_with_lease(&mut self) -> bool {
+        let keeping = self.keep_lease();
+        tokio::select! {
+            biased;
+            never = keeping => match never {},
+            goes_on = self.wait() => goes_on,
+        }
+    }
+
+    fn keep_lease(&self) -> impl Future<Output = std::convert::Infallible> + use<R, N, C> {
+        let runs = matches!(self.observed, Observation::Running { .. });
+        let (node, id) = (Arc::clone(&self.node), self.id());
+        let mut volumes = TaskVolumes { given: None, ..self.volumes.clone() };
+        async move {
+            while runs && !volumes.mounted.is_empty() {
+                renew(&node, &id, &mut volumes).await;
+                changed(&mut volumes).await;
+            }
+            std::future::pending().await
+        }
+    }
+}
+
+async fn changed(volumes: &mut TaskVolumes) {
+    // The agent ends its task loops when it goes.
+    if volumes.standings.changed().await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
+
+async fn renew<R: Runtime, N, C: Clock>(node: &Node<R, N, C>, id: &str, volumes: &mut TaskVolumes) {
+    let (lease, now) = (volumes.lease(), node.clock.monotonic());
+    let until = match (volumes.given.replace(lease), lease) {
+        (Some(given), _) if given == lease => return,
+        (_, Lease::Over) => Some(now),
+        // The volume has just got a holder, whose first round is still to come.
+        (Some(Lease::Free), Lease::Unanswered | Lease::Until(_)) => Some(Millis(now.0 + LEASE.0)),
+        (_, Lease::Unanswered) => return,
+        (_, Lease::Until(until)) => Some(until),
+        (_, Lease::Free) => None,
+    };
+    node.runtime.lease(id, until).await;
+}

@@ -1,0 +1,103 @@
+//! The say that volumes have in a task: when it may be created, and how long it may run.
+//!
+//! Owns: the lease of a task, from the answers of managers and holders. Does not know: rounds.
+//! Invariant: an answer counts from when its question was sent, and only for its generation.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base::Millis;
+use ports::volumes::{HolderAnswer, VolumeOrder};
+use tokio::sync::watch;
+use types::volume_policy::LEASE;
+use types::{NodeId, NodeVolumes, ServiceId, Volume, VolumeId};
+
+/// The channels of [`ports::volumes::VolumeLinks`] that lead to the agent.
+#[derive(Clone, Debug)]
+pub struct VolumeEnds {
+    pub orders: watch::Receiver<Vec<VolumeOrder>>,
+    pub report: watch::Sender<Option<NodeVolumes>>,
+    pub answers: watch::Sender<BTreeMap<VolumeId, HolderAnswer>>,
+}
+
+/// All that task loops need to know of volumes.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Standings {
+    pub volumes: BTreeMap<String, Standing>,
+    /// Volumes that tasks have which the restored managers do not know.
+    pub of_survivors: BTreeSet<String>,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) struct Standing {
+    pub volume: Volume,
+    pub is_open: bool,
+    /// The newest question that was answered for this generation.
+    pub asked: Option<Millis>,
+}
+
+/// The volumes of one task.
+#[derive(Clone)]
+pub(crate) struct TaskVolumes {
+    pub node: NodeId,
+    pub service: ServiceId,
+    pub mounted: Vec<String>,
+    /// Those that the managers have placed the task for.
+    pub followed: Vec<String>,
+    pub standings: watch::Receiver<Standings>,
+    /// The lease as this daemon has last set it.
+    pub given: Option<Lease>,
+}
+
+/// Ordered from the strictest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Lease {
+    /// The volume has failed over.
+    Over,
+    /// Nobody has answered this daemon yet.
+    Unanswered,
+    Until(Millis),
+    Free,
+}
+
+impl TaskVolumes {
+    pub(crate) fn lease(&self) -> Lease {
+        let standings = self.standings.borrow();
+        let one = |Standing { volume, asked, .. }: &Standing| match volume.home == Some(self.node) {
+            true if volume.is_leased() => {
+                asked.map_or(Lease::Unanswered, |at| Lease::Until(Millis(at.0 + LEASE.0)))
+            }
+            false if volume.services.contains(&self.service) && volume.policy().is_copied => {
+                Lease::Over
+            }
+            _ => Lease::Free,
+        };
+        self.mounted
+            .iter()
+            .filter_map(|name| standings.volumes.get(name))
+            .map(one)
+            .min()
+            .unwrap_or(Lease::Free)
+    }
+
+    /// In words: why the task may not be created or started now.
+    pub(crate) fn obstacle(&self, now: Millis) -> Option<String> {
+        let is_leased = self.lease() >= Lease::Until(Millis(now.0 + LEASE.0 / 2));
+        let standings = self.standings.borrow();
+        for name in &self.followed {
+            let is_usable =
+                standings.volumes.get(name).is_some_and(|Standing { volume, is_open, .. }| {
+                    !volume.services.contains(&self.service)
+                        || *is_open && volume.home == Some(self.node) && volume.phase.admits_tasks()
+                });
+            if standings.of_survivors.contains(name) {
+                return Some(format!(
+                    "waiting for volume {name}, which a task has that is unknown to the swarm"
+                ));
+            }
+            if !is_usable {
+                return Some(format!("waiting for volume {name} to open"));
+            }
+        }
+        (!is_leased).then(|| "waiting for the lease of its volume".to_owned())
+    }
+}

@@ -1,0 +1,263 @@
+//! Volumes in the dispatcher's loop: reports in, orders and leases out.
+//!
+//! Owns: when their decider runs. It runs here because this loop also answers heartbeats.
+//! Does not know: what is decided.
+//! Invariant: no lease is prolonged between the decision to fail over and its outcome, nor by a
+//! leader that a quorum has not confirmed a moment ago.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base::Millis;
+use ports::{Clock, Store};
+use state::{Change, ChangeSet, Event, Snapshot};
+use tokio::task::JoinSet;
+use types::{DataKind, NodeId, NodeVolumes, Secret, Volume, VolumeId, limits};
+use volumes::{CONFIRMATION_MAX, Facts, Input, Memory, NodeReport};
+use wire::v1;
+use wire::v1::manager_message::Message as Out;
+
+use super::run::{Dispatcher, dispatch_atom};
+use crate::options::ATOMS_PER_PROPOSAL_MAX;
+
+/// Silences and schedules are looked at this often, and the leader is confirmed.
+const LOOK_PERIOD: Millis = Millis(500);
+/// Events and reports are gathered this long; a move waits for it several times.
+const GATHER_PERIOD: Millis = Millis(5);
+
+#[derive(Default)]
+pub(super) struct Volumes {
+    pub next_look: Option<Millis>,
+    /// Volumes with a new generation that was proposed, and may or may not be stored.
+    pub undecided: BTreeSet<VolumeId>,
+    memory: Memory,
+    /// Names of the copied volumes of each home.
+    copied: BTreeMap<NodeId, Vec<String>>,
+    confirming: JoinSet<Option<Millis>>,
+    /// The beginning of the last read that a quorum confirmed.
+    confirmed: Option<Millis>,
+}
+
+impl Volumes {
+    pub(super) fn is_due(&self, now: Millis) -> bool {
+        self.next_look.is_some_and(|at| at <= now)
+    }
+
+    fn confirmed(&mut self) -> Option<Millis> {
+        if let Some(Ok(Some(begun))) = self.confirming.try_join_next() {
+            self.confirmed = Some(begun);
+        }
+        self.confirmed
+    }
+}
+
+impl<S: Store, C: Clock> Dispatcher<S, C> {
+    pub(super) fn reset_volumes(&mut self, leads: bool) {
+        let now = self.clock.monotonic();
+        self.volumes = Volumes { next_look: leads.then_some(now), ..Volumes::default() };
+        self.handle.volumes.send_replace(Facts { leads_since: now, ..Facts::default() });
+    }
+
+    pub(super) fn look_at_volumes_soon(&mut self) {
+        let soon = Millis(self.clock.monotonic().0 + GATHER_PERIOD.0);
+        self.volumes.next_look = Some(self.volumes.next_look.map_or(soon, |at| at.min(soon)));
+    }
+
+    pub(super) fn mark_volumes(&mut self, event: &Event) {
+        let concerns = match event {
+            Event::Volume(_) | Event::Cluster => true,
+            Event::Service(service) | Event::Task { service, .. } => {
+                self.view.service(*service).is_some_and(|service| service.spec.follows_volumes())
+            }
+            _ => false,
+        };
+        if concerns {
+            self.look_at_volumes_soon();
+        }
+    }
+
+    /// The node's session has ended. Its report stays for lists, as long as the node does.
+    pub(super) fn outdate_volumes(&mut self, node: NodeId) {
+        self.handle.volumes.send_modify(|facts| match facts.reports.get_mut(&node) {
+            Some(report) if self.view.node(node).is_some() => report.is_current = false,
+            _ => drop(facts.reports.remove(&node)),
+        });
+    }
+
+    pub(super) fn take_volumes(&mut self, node: NodeId, mut form: v1::NodeVolumes) {
+        form.local.truncate(limits::REPORTED_VOLUMES_MAX);
+        form.replicas.truncate(limits::REPORTED_VOLUMES_MAX);
+        let seen = form
+            .seen
+            .iter()
+            .filter_map(|one| Some((VolumeId::from_bytes(&one.id)?, one.number)))
+            .collect();
+        let at = Millis(self.clock.monotonic().0.saturating_sub(form.delay_ms));
+        let volumes = match NodeVolumes::try_from(form) {
+            Ok(volumes) => volumes,
+            Err(fault) => return tracing::warn!(node.id = %node, %fault, "report passed over"),
+        };
+        let gist = |volumes: &NodeVolumes| {
+            let states =
+                volumes.replicas.iter().map(|one| (one.generation, one.state, one.outcome.clone()));
+            (states.collect::<Vec<_>>(), volumes.local.len())
+        };
+        let before = self
+            .handle
+            .volumes
+            .borrow()
+            .reports
+            .get(&node)
+            .filter(|old| old.is_current)
+            .map(|old| gist(&old.volumes));
+        if before != Some(gist(&volumes)) {
+            self.look_at_volumes_soon();
+        }
+        let report = NodeReport { volumes, seen, at, is_current: true };
+        self.handle.volumes.send_modify(|facts| drop(facts.reports.insert(node, report)));
+    }
+
+    pub(super) fn leases_of(&mut self, node: NodeId) -> Vec<v1::VolumeNumber> {
+        let now = self.clock.monotonic();
+        let is_confirmed =
+            self.volumes.confirmed().is_some_and(|at| now.0 <= at.0 + CONFIRMATION_MAX.0);
+        let Some(names) = self.volumes.copied.get(&node).filter(|_| is_confirmed) else {
+            return Vec::new();
+        };
+        // The loop's own copy may lack what it has just proposed.
+        let view = self.store.snapshot();
+        let own = names.iter().filter_map(|name| view.volume(name)).filter(|volume| {
+            volume.home == Some(node) && !self.volumes.undecided.contains(&volume.id)
+        });
+        own.map(|volume| v1::VolumeNumber {
+            id: wire::bytes_of(volume.id.0),
+            number: volume.generation,
+        })
+        .collect()
+    }
+
+    /// Tells the nodes their orders, and returns the next steps.
+    pub(super) fn decide_volumes(&mut self, view: &Snapshot) -> Vec<ChangeSet> {
+        let monotonic = self.clock.monotonic();
+        if !self.volumes.is_due(monotonic) {
+            return Vec::new();
+        }
+        let known = self.handle.volumes.clone();
+        let facts = known.borrow();
+        let input = Input { view, facts: &facts, now: self.clock.now(), monotonic };
+        let (mut atoms, orders) = (volumes::decide(input, &mut self.volumes.memory), orders(input));
+        let has_any = view.volumes().next().is_some()
+            || view.services().any(|service| service.spec.follows_volumes())
+            || facts
+                .reports
+                .values()
+                .flat_map(|report| &report.volumes.local)
+                .any(|local| !local.labels.is_empty());
+        drop(facts);
+        self.volumes.next_look = has_any.then_some(Millis(monotonic.0 + LOOK_PERIOD.0));
+        for (node, orders) in orders {
+            if let Some(session) = self
+                .sessions
+                .get_mut(&node)
+                .filter(|session| session.sent_volumes.as_ref() != Some(&orders))
+            {
+                session.sent_volumes = Some(orders.clone());
+                self.send(node, Out::Volumes(orders));
+            }
+        }
+        self.confirm(view, monotonic);
+        atoms.truncate(ATOMS_PER_PROPOSAL_MAX);
+        // Any entry that is stored settles those before it.
+        if atoms.is_empty() && !self.volumes.undecided.is_empty() {
+            atoms.push(dispatch_atom(Change::ReportTasks(Vec::new())));
+        }
+        for change in atoms.iter().flat_map(|atom| &atom.changes) {
+            if let Change::SetVolume(new) = change
+                && view.volume(&new.name).is_some_and(|old| old.generation < new.generation)
+            {
+                let home = new.home.map(|node| view.node_name(node));
+                tracing::info!(volume = new.name, home, ?new.arrival, "volume moves");
+                self.volumes.undecided.insert(new.id);
+            }
+        }
+        let lacks_key = view.cluster().is_some_and(|cluster| {
+            cluster.backup_key.0.is_empty() && cluster.format_level >= limits::PEERS_LEVEL
+        });
+        if lacks_key && let Ok(key) = crate::fresh_unlock_key() {
+            atoms.push(dispatch_atom(Change::SetBackupKey(Secret(key))));
+        }
+        atoms
+    }
+
+    fn confirm(&mut self, view: &Snapshot, now: Millis) {
+        let volumes = &mut self.volumes;
+        volumes.copied.clear();
+        for volume in view.volumes().filter(|volume| volume.policy().is_copied) {
+            volume
+                .home
+                .into_iter()
+                .for_each(|home| volumes.copied.entry(home).or_default().push(volume.name.clone()));
+        }
+        let is_due = volumes.confirmed().is_none_or(|at| at.0 + LOOK_PERIOD.0 <= now.0);
+        if is_due && !volumes.copied.is_empty() && volumes.confirming.is_empty() {
+            let store = self.store.clone();
+            volumes.confirming.spawn(async move { store.read_barrier().await.ok().map(|()| now) });
+        }
+    }
+}
+
+/// The orders of each node that has reported in its session.
+fn orders(input: Input<'_>) -> BTreeMap<NodeId, v1::VolumeOrders> {
+    let (mut orders, mut having) = (BTreeMap::new(), BTreeMap::<VolumeId, BTreeSet<NodeId>>::new());
+    for (node, report) in input.facts.reports.iter().filter(|(_, report)| report.is_current) {
+        orders.insert(*node, v1::VolumeOrders::default());
+        report
+            .volumes
+            .replicas
+            .iter()
+            .for_each(|one| _ = having.entry(one.id).or_default().insert(*node));
+    }
+    for volume in input.view.volumes() {
+        let mut nodes = having.remove(&volume.id).unwrap_or_default();
+        nodes.extend(volume.home.into_iter().chain(volume.holder));
+        for node in nodes.into_iter().filter(|node| volumes::concerns(input, volume, *node)) {
+            orders
+                .entry(node)
+                .and_modify(|known| known.orders.push(order(input.view, volume, node)));
+        }
+    }
+    orders
+}
+
+fn order(view: &Snapshot, volume: &Volume, node: NodeId) -> v1::VolumeOrder {
+    let backup = volume.policy().backup.filter(|_| volume.home == Some(node));
+    let password = backup.as_ref().and(view.cluster()).map(|cluster| cluster.backup_key.0.clone());
+    let services = || volume.services.iter().filter_map(|id| view.service(*id));
+    // Only a service can name the secret: a node writes the labels of its volumes itself.
+    let secret = backup.and_then(|backup| backup.secret).and_then(|name| {
+        let names_it = |mount: &types::Mount| {
+            mount.volume_labels().get(types::volume_policy::BACKUP_SECRET) == Some(&name)
+        };
+        let service =
+            services().find(|service| service.spec.task.container.mounts.iter().any(names_it));
+        let stack =
+            service.and_then(|service| service.spec.labels.get("com.docker.stack.namespace"));
+        let is_trusted =
+            service.is_some() || view.node(node).is_some_and(|node| node.manager.is_some());
+        let mut names =
+            stack.map(|stack| format!("{stack}_{name}")).into_iter().chain([name.clone()]);
+        names.find_map(|name| view.data_by_name(DataKind::Secret, &name)).filter(|_| is_trusted)
+    });
+    v1::VolumeOrder {
+        volume: Some(volume.into()),
+        holder_address: volume
+            .holder
+            .and_then(|holder| Some(view.node(holder)?.manager.clone()?.address)),
+        password: password.filter(|password| !password.is_empty()),
+        target_secret: secret
+            .map(|secret| String::from_utf8_lossy(&secret.spec.content.0).into_owned()),
+        images: services()
+            .filter(|_| volume.holder == Some(node))
+            .map(|service| service.spec.task.container.image.clone())
+            .collect(),
+    }
+}

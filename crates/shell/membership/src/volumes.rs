@@ -1,0 +1,72 @@
+//! The keeper of this node's volumes, joined to its agent and to other nodes.
+//!
+//! Owns: those links. Does not know: what the keeper does.
+//! Invariant: a holder that is a manager is reached without a leader.
+
+use std::sync::Arc;
+
+use agent::VolumeEnds;
+use futures::future::BoxFuture;
+use ports::peers::PeerStream;
+use ports::volumes::{OpenPeer, VolumeLinks, VolumeOrder};
+use tokio::sync::{mpsc, watch};
+use types::{ErrorCode, Fault, NodeId};
+use wire::v1::PeerRequest;
+
+use crate::Node;
+
+/// Streams that wait for the keeper: two for each volume of a home that has just come.
+const INCOMING_MAX: usize = 256;
+
+/// The way to the keeper of the present membership.
+#[derive(Clone)]
+pub(crate) struct Keeper {
+    pub incoming: mpsc::Sender<(NodeId, PeerStream)>,
+    orders: watch::Receiver<Vec<VolumeOrder>>,
+}
+
+impl Node {
+    pub(crate) fn keep_volumes(
+        self: &Arc<Self>,
+        node: NodeId,
+        ends: VolumeEnds,
+    ) -> BoxFuture<'static, ()> {
+        let VolumeEnds { orders, report, answers } = ends;
+        let (arrivals, incoming) = mpsc::channel(INCOMING_MAX);
+        self.peers
+            .volumes
+            .send_replace(Some(Keeper { incoming: arrivals, orders: orders.clone() }));
+        let this = Arc::clone(self);
+        let open: OpenPeer =
+            Arc::new(move |holder| Box::pin(Arc::clone(&this).reach_holder(holder)));
+        Box::pin(node_volumes::keep(
+            self.runtime.clone(),
+            VolumeLinks { node, orders, report, answers, open, incoming },
+        ))
+    }
+
+    fn volume_order(&self, is_meant: impl Fn(&types::Volume) -> bool) -> Option<VolumeOrder> {
+        let keeper = self.peers.volumes.borrow();
+        keeper.as_ref()?.orders.borrow().iter().find(|order| is_meant(&order.volume)).cloned()
+    }
+
+    async fn reach_holder(self: Arc<Self>, holder: NodeId) -> std::io::Result<PeerStream> {
+        let address = self
+            .volume_order(|volume| volume.holder == Some(holder))
+            .and_then(|order| order.holder_address);
+        let request = PeerRequest { node: wire::bytes_of(holder.0), ..PeerRequest::default() };
+        let (reply, stream) = self.ask_for_peer(address, &request).await?;
+        Ok(self.reach_peer(reply, stream).await?.stream)
+    }
+
+    /// The backups of a volume whose home this node is.
+    pub async fn volume_backups(&self, name: &str) -> Result<impl serde::Serialize + use<>, Fault> {
+        let missing = || {
+            Fault::new(ErrorCode::NotFound, format!("this node has no volume {name} of the swarm"))
+        };
+        node_volumes::list_backups(
+            &self.volume_order(|volume| volume.name == name).ok_or_else(missing)?,
+        )
+        .await
+    }
+}

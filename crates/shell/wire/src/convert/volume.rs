@@ -1,0 +1,213 @@
+//! Records and reports of volumes.
+//!
+//! Owns: their conversions. Invariant: what goes out and comes back is the same.
+
+use base::{Millis, Timestamp};
+use bytes::Bytes;
+use types::{
+    ArrivalKind, Fault, JobOutcome, LocalVolume, NodeId, NodeVolumes, ReplicaReport, ReplicaState,
+    Volume, VolumeAction, VolumeArrival, VolumeJob, VolumePhase,
+};
+
+use super::{all, id, ids, optional_id, required, unknown};
+use crate::{bytes_of, v1};
+
+fn node(node: Option<NodeId>) -> Bytes {
+    node.map(|node| bytes_of(node.0)).unwrap_or_default()
+}
+
+impl From<&Volume> for v1::Volume {
+    fn from(volume: &Volume) -> Self {
+        Self {
+            id: bytes_of(volume.id.0),
+            name: volume.name.clone(),
+            version: volume.version,
+            generation: volume.generation,
+            home: node(volume.home),
+            holder: node(volume.holder),
+            holder_is_whole: volume.holder_is_whole,
+            phase: volume.phase as i32,
+            labels: volume.labels.clone(),
+            services: volume.services.iter().map(|id| bytes_of(id.0)).collect(),
+            apart: volume.apart.iter().map(|id| bytes_of(id.0)).collect(),
+            target: node(volume.target),
+            accepts_loss: volume.accepts_loss,
+            arrival: volume.arrival.map(|arrival| v1::VolumeArrival {
+                from: bytes_of(arrival.from.0),
+                at: arrival.at.0,
+                kind: arrival.kind as i32,
+                copy_of: arrival.copy_of.map(|at| at.0),
+                loss_ms: arrival.loss.map(|loss| loss.0),
+            }),
+            job: volume.job.clone().map(job_to_wire),
+            outcome: volume.outcome.clone().map(outcome_to_wire),
+            backup_tried: volume.backup_tried.0,
+            backup_done: volume.backup_done.map(|at| at.0),
+        }
+    }
+}
+
+impl TryFrom<v1::Volume> for Volume {
+    type Error = Fault;
+
+    fn try_from(form: v1::Volume) -> Result<Self, Fault> {
+        let phase = VolumePhase::ALL.into_iter().find(|phase| *phase as i32 == form.phase);
+        Ok(Self {
+            id: id(&form.id, "id")?,
+            name: form.name,
+            version: form.version,
+            generation: form.generation,
+            home: optional_id(&form.home, "home")?,
+            holder: optional_id(&form.holder, "holder")?,
+            holder_is_whole: form.holder_is_whole,
+            phase: phase.ok_or_else(|| unknown("phase", form.phase))?,
+            labels: form.labels,
+            services: ids(&form.services, "services")?,
+            apart: ids(&form.apart, "apart")?,
+            target: optional_id(&form.target, "target")?,
+            accepts_loss: form.accepts_loss,
+            arrival: form.arrival.as_ref().map(arrival).transpose()?,
+            job: form.job.map(job).transpose()?,
+            outcome: form.outcome.map(outcome),
+            backup_tried: Timestamp(form.backup_tried),
+            backup_done: form.backup_done.map(Timestamp),
+        })
+    }
+}
+
+fn arrival(form: &v1::VolumeArrival) -> Result<VolumeArrival, Fault> {
+    let kind = match form.kind {
+        1 => ArrivalKind::Move,
+        2 => ArrivalKind::Failover,
+        3 => ArrivalKind::Empty,
+        other => return Err(unknown("arrival.kind", other)),
+    };
+    Ok(VolumeArrival {
+        from: id(&form.from, "arrival.from")?,
+        at: Timestamp(form.at),
+        kind,
+        copy_of: form.copy_of.map(Timestamp),
+        loss: form.loss_ms.map(Millis),
+    })
+}
+
+fn job_to_wire(job: VolumeJob) -> v1::VolumeJob {
+    let (action, at, name) = match job.action {
+        VolumeAction::Backup => (1, None, None),
+        VolumeAction::Restore { at, name } => (2, at.map(|at| at.0), name),
+        VolumeAction::Use { kept } => (3, None, Some(kept)),
+    };
+    v1::VolumeJob { number: job.number, node: bytes_of(job.node.0), action, at, name }
+}
+
+fn job(form: v1::VolumeJob) -> Result<VolumeJob, Fault> {
+    let action = match form.action {
+        1 => VolumeAction::Backup,
+        2 => VolumeAction::Restore { at: form.at.map(Timestamp), name: form.name },
+        3 => VolumeAction::Use { kept: required(form.name, "job.name")? },
+        other => return Err(unknown("job.action", other)),
+    };
+    Ok(VolumeJob { number: form.number, node: id(&form.node, "job.node")?, action })
+}
+
+fn outcome_to_wire(JobOutcome { number, result }: JobOutcome) -> v1::JobOutcome {
+    v1::JobOutcome { number, failed: result.is_err(), text: result.unwrap_or_else(|why| why) }
+}
+
+fn outcome(v1::JobOutcome { number, failed, text }: v1::JobOutcome) -> JobOutcome {
+    JobOutcome { number, result: if failed { Err(text) } else { Ok(text) } }
+}
+
+impl From<NodeVolumes> for v1::NodeVolumes {
+    fn from(report: NodeVolumes) -> Self {
+        let local = |one: LocalVolume| v1::LocalVolume {
+            name: one.name,
+            labels: one.labels,
+            size_bytes: one.size_bytes,
+            external: one.is_external,
+            kept: one.kept,
+        };
+        Self {
+            free_bytes: report.free_bytes,
+            local: report.local.into_iter().map(local).collect(),
+            replicas: report.replicas.into_iter().map(Into::into).collect(),
+            ..Self::default()
+        }
+    }
+}
+
+impl TryFrom<v1::NodeVolumes> for NodeVolumes {
+    type Error = Fault;
+
+    fn try_from(form: v1::NodeVolumes) -> Result<Self, Fault> {
+        let local = |one: v1::LocalVolume| LocalVolume {
+            name: one.name,
+            labels: one.labels,
+            size_bytes: one.size_bytes,
+            is_external: one.external,
+            kept: one.kept,
+        };
+        Ok(Self {
+            free_bytes: form.free_bytes,
+            local: form.local.into_iter().map(local).collect(),
+            replicas: all(form.replicas)?,
+        })
+    }
+}
+
+impl From<ReplicaReport> for v1::ReplicaReport {
+    fn from(report: ReplicaReport) -> Self {
+        let (state, holder, version) = match report.state {
+            ReplicaState::Open => (1, None, 0),
+            ReplicaState::CaughtUp { holder } => (2, Some(holder), 0),
+            ReplicaState::Sealed { version } => (3, None, version),
+            ReplicaState::Partial => (4, None, 0),
+            ReplicaState::Whole => (5, None, 0),
+        };
+        Self {
+            id: bytes_of(report.id.0),
+            name: report.name,
+            generation: report.generation,
+            state,
+            holder: node(holder),
+            version,
+            copy_age_ms: report.copy_age.map(|time| time.0),
+            home_silence_ms: report.home_silence.map(|time| time.0),
+            pause_ms: report.pause.map(|time| time.0),
+            round_bytes: report.round_bytes,
+            problem: report.problem,
+            remark: report.remark,
+            copy_of: report.copy_of.map(|at| at.0),
+            outcome: report.outcome.map(outcome_to_wire),
+        }
+    }
+}
+
+impl TryFrom<v1::ReplicaReport> for ReplicaReport {
+    type Error = Fault;
+
+    fn try_from(form: v1::ReplicaReport) -> Result<Self, Fault> {
+        let state = match form.state {
+            1 => ReplicaState::Open,
+            2 => ReplicaState::CaughtUp { holder: id(&form.holder, "holder")? },
+            3 => ReplicaState::Sealed { version: form.version },
+            4 => ReplicaState::Partial,
+            5 => ReplicaState::Whole,
+            other => return Err(unknown("state", other)),
+        };
+        Ok(Self {
+            id: id(&form.id, "id")?,
+            name: form.name,
+            generation: form.generation,
+            state,
+            copy_age: form.copy_age_ms.map(Millis),
+            home_silence: form.home_silence_ms.map(Millis),
+            pause: form.pause_ms.map(Millis),
+            round_bytes: form.round_bytes,
+            problem: form.problem,
+            remark: form.remark,
+            copy_of: form.copy_of.map(Timestamp),
+            outcome: form.outcome.map(outcome),
+        })
+    }
+}

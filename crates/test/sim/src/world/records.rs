@@ -1,0 +1,105 @@
+//! The records that a world begins with, and its state as text.
+//!
+//! Owns: their values. Invariant: they are the same for every seed.
+
+use super::*;
+
+pub(super) fn describe(view: &Snapshot) -> String {
+    let mut text = String::new();
+    for node in view.nodes() {
+        let (state, since) = (node.status.state.name(), node.status.since);
+        let _ = writeln!(text, "  node {} {state} since {since}", node.id);
+    }
+    for service in view.services() {
+        let (name, update) = (&service.spec.name, &service.update);
+        let update =
+            update.as_ref().map(|update| format!("{:?}: {}", update.state, update.message));
+        let _ = writeln!(text, "  {name} revision {} {update:?}", service.revision);
+        for task in view.tasks_of_service(service.id) {
+            let (status, desired) = (&task.status, task.desired.name());
+            let _ = writeln!(
+                text,
+                "    {:?} {} {} since {}, wanted {desired}, node {:?}, revision {}",
+                task.slot_key(),
+                task.id,
+                status.state.name(),
+                status.at,
+                task.node,
+                task.revision
+            );
+        }
+    }
+    for volume in view.volumes() {
+        let _ = writeln!(text, "  {volume:?}");
+    }
+    text
+}
+
+pub(super) fn description(number: usize) -> NodeDescription {
+    NodeDescription {
+        hostname: format!("host-{number}"),
+        platform: Platform {
+            architecture: "x86_64".into(),
+            os: "linux".into(),
+            ..Platform::default()
+        },
+        resources: Resources {
+            cpu_nanos: 8_000_000_000,
+            memory_bytes: 16 << 30,
+            ..Resources::default()
+        },
+        engine_version: "sim".into(),
+        format_level: types::limits::FORMAT_LEVEL,
+        ..NodeDescription::default()
+    }
+}
+
+pub(super) fn node(number: usize, id: NodeId, managers: usize) -> Node {
+    let role = if number < managers { NodeRole::Manager } else { NodeRole::Worker };
+    let manager = (number < managers)
+        .then(|| ManagerStatus { raft_id: number as u64 + 1, address: address(number) });
+    Node {
+        id,
+        meta: types::Meta::default(),
+        spec: NodeSpec { role, availability: Availability::Active, ..NodeSpec::default() },
+        description: description(number),
+        status: NodeStatus::default(),
+        role,
+        manager,
+        number: 0,
+        certificate_expires: base::Timestamp::ZERO,
+        available_since: base::Timestamp::ZERO,
+    }
+}
+
+pub(super) fn cluster() -> Cluster {
+    Cluster {
+        id: ClusterId::MIN,
+        meta: types::Meta::default(),
+        spec: ClusterSpec {
+            dispatcher_heartbeat: Millis::from_secs(1),
+            down_grace: Millis::from_secs(5),
+            ..ClusterSpec::default()
+        },
+        ca_certificate: String::new(),
+        ca_key: String::new(),
+        worker_token: String::new(),
+        manager_token: String::new(),
+        unlock_key: String::new(),
+        trust: String::new(),
+        succession: None,
+        restored: None,
+        backup_key: types::Secret("not drawn".into()),
+        format_level: types::limits::FORMAT_LEVEL,
+        epoch: 1,
+        data_path_port: 4789,
+        encryption_ports: types::limits::ENCRYPTION_PORTS_DEFAULT,
+        network_key_generation: 1,
+        address_pools: vec![types::POOL_DEFAULT.into()],
+        address_pool_mask: 24,
+        next_node_number: 1,
+        ula_prefix: "fd12:3456:789a::/48".parse().ok(),
+        next_vni: types::limits::VNI_MIN,
+        next_ports: std::collections::BTreeMap::new(),
+    }
+}

@@ -1,0 +1,196 @@
+//! A database with copied volumes, among hosts that fail.
+//!
+//! Owns: faults that aim at home, holder and leader, and the lines between keepers.
+//! Does not know: what a keeper does. Invariant: every write of every container is checked.
+
+use types::{Mount, VolumeOptions, VolumePhase};
+
+use super::*;
+use crate::disks::Message;
+
+const STEP: Duration = Duration::from_millis(100);
+
+/// The lines between keepers, which fail apart from those to the managers.
+#[derive(Default)]
+struct Lines {
+    under_way: Vec<(Millis, Message)>,
+    cut_until: std::collections::BTreeMap<NodeId, Millis>,
+}
+
+impl World {
+    pub(super) async fn play_volumes(&mut self) -> Result<(), String> {
+        self.create_database().await;
+        let (mut lines, end) =
+            (Lines::default(), Millis(self.clock.monotonic().0 + self.plan.chaos.0));
+        while self.clock.monotonic() < end {
+            let steps = self.random.below(250);
+            self.pass(&mut lines, steps).await?;
+            self.strike(&mut lines);
+        }
+        let end = Millis(self.clock.monotonic().0 + CALM_MAX.0);
+        // Rounds go on in a calm cluster, and must leave nothing in the log.
+        while self.clock.monotonic() < end {
+            let before = self.group.committed().index();
+            self.pass(&mut lines, 300).await?;
+            let view = self.group.committed();
+            state::verify(&view)?;
+            let is_safe =
+                view.volumes().all(|one| one.holder_is_whole && one.phase == VolumePhase::Open);
+            if is_safe && view.index() == before && self.seen().0.len() == 1 {
+                return Ok(());
+            }
+        }
+        Err("the database does not come to run with whole copies and a quiet log".into())
+    }
+
+    async fn create_database(&mut self) {
+        let labels = [("shoal.copies", "1"), ("shoal.max-loss", "15s")]
+            .map(|(key, value)| (key.to_owned(), value.to_owned()));
+        let volume = Some(VolumeOptions { labels: labels.into(), ..VolumeOptions::default() });
+        let mount = |number| Mount {
+            source: format!("data{number}"),
+            target: format!("/{number}"),
+            volume: volume.clone(),
+            ..Mount::default()
+        };
+        let mut spec = users::spec("db".into(), 1, "app:1");
+        spec.task.container.mounts = (0..=self.random.below(2)).map(mount).collect();
+        let (id, spec) = (ServiceId(self.random.mint()), Arc::new(spec));
+        while !self.write(Change::CreateService { id, spec: Arc::clone(&spec) }).await
+            && self.group.committed().service(id).is_none()
+        {}
+    }
+
+    async fn pass(&mut self, lines: &mut Lines, steps: u64) -> Result<(), String> {
+        for _ in 0..steps {
+            sleep(STEP).await;
+            let now = self.clock.monotonic();
+            let faults = self
+                .hosts
+                .iter()
+                .flat_map(|host| [host.cut_until, host.down_until, host.stopped_until]);
+            if faults.flatten().any(|until| until <= now) {
+                self.heal_due(now);
+            }
+            let writers: Vec<NodeId> = self
+                .hosts
+                .iter()
+                .filter(|one| !one.host.running().is_empty())
+                .map(|one| one.node)
+                .collect();
+            if writers.len() > 1 {
+                return Err(format!("two writers at {now:?}: {writers:?}"));
+            }
+            for volume in self.group.committed().volumes() {
+                writers.iter().try_for_each(|node| self.disks.write(*node, volume.id, now))?;
+            }
+            self.step_keepers(lines, now)?;
+        }
+        Ok(())
+    }
+
+    fn step_keepers(&mut self, lines: &mut Lines, now: Millis) -> Result<(), String> {
+        let awake: Vec<NodeId> = self
+            .hosts
+            .iter()
+            .filter(|one| one.agent.is_some() && !one.gate.is_stopped())
+            .map(|one| one.node)
+            .collect();
+        lines.cut_until.retain(|_, until| *until > now);
+        let mut sent = Vec::new();
+        for (_, message) in lines.under_way.extract_if(.., |(at, _)| *at <= now) {
+            if [message.from, message.to]
+                .iter()
+                .all(|end| awake.contains(end) && !lines.cut_until.contains_key(end))
+            {
+                sent.extend(self.disks.deliver(message, now));
+            }
+        }
+        for node in awake {
+            sent.extend(self.disks.step(node, now)?);
+        }
+        for message in sent {
+            let delay = if self.random.below(60) == 0 { self.random.below(6_000) } else { 0 };
+            // A stream keeps its order.
+            let earlier = lines
+                .under_way
+                .iter()
+                .filter(|(_, other)| other.from == message.from)
+                .map(|(at, _)| *at);
+            lines.under_way.push((earlier.fold(Millis(now.0 + delay), Millis::max), message));
+        }
+        Ok(())
+    }
+
+    fn strike(&mut self, lines: &mut Lines) {
+        let Some(volume) = self.group.committed().volumes().next().cloned() else { return };
+        let any = self.random.below(self.plan.hosts as u64) as usize;
+        let number =
+            |node: Option<NodeId>| self.hosts.iter().position(|one| Some(one.node) == node);
+        let aims = [
+            number(volume.home),
+            number(volume.home),
+            number(volume.home),
+            number(volume.holder),
+            self.group.leader(),
+        ];
+        let host = aims[self.random.below(5) as usize].unwrap_or(any);
+        let until = Millis(self.clock.monotonic().0 + 1_000 + self.random.below(45_000));
+        let (node, is_up) = (self.hosts[host].node, self.hosts[host].down_until.is_none());
+        self.faults += 1;
+        let is_cut = aims[0].is_some_and(|home| self.hosts[home].cut_until.is_some());
+        match if is_cut && self.random.below(2) == 0 { 8 } else { self.random.below(12) } {
+            fault @ 0..=1 if is_up => {
+                self.kill_daemon(host);
+                if fault == 0 {
+                    self.hosts[host].host.reboot();
+                }
+                self.hosts[host].down_until = Some(until);
+            }
+            fault @ 2..=5 => {
+                // From the managers, from the other keeper, or from both.
+                if fault != 2 {
+                    self.cut(host, true);
+                    self.hosts[host].cut_until = Some(until);
+                }
+                if fault != 3 {
+                    lines.cut_until.insert(node, until);
+                }
+            }
+            6 => self.stop(host, Some(until)),
+            7 => self.all_killed(),
+            8 => self.cut_by_stages(lines, (aims[0], aims[3]), until),
+            9 => self.set_clock(host),
+            _ => {
+                let moved =
+                    types::Volume { target: Some(self.hosts[any].node), ..(*volume).clone() };
+                let atoms = vec![ChangeSet::one(Author::Api, Change::SetVolume(Box::new(moved)))];
+                let (store, proposal) = (
+                    self.group.store(self.group.leader().unwrap_or(0)),
+                    Proposal::new(self.clock.now(), atoms),
+                );
+                // The checks go on meanwhile.
+                tokio::spawn(async move { store.propose(proposal).await });
+            }
+        }
+    }
+
+    /// The home loses the managers. If it has already, it lives on the holder's word: then it loses
+    /// the holder, which restarts and forgets that word.
+    fn cut_by_stages(
+        &mut self,
+        lines: &mut Lines,
+        hosts: (Option<usize>, Option<usize>),
+        until: Millis,
+    ) {
+        let (Some(home), Some(holder)) = hosts else { return };
+        if self.hosts[home].cut_until.replace(until).is_some()
+            && self.hosts[holder].down_until.is_none()
+        {
+            lines.cut_until.insert(self.hosts[home].node, until);
+            self.kill_daemon(holder);
+            self.start_daemon(holder);
+        }
+        self.cut(home, true);
+    }
+}
