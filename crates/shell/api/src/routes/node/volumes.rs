@@ -70,7 +70,7 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     let wanted: VolumeRequest = request.json().await?;
     about(&request, &wanted.name);
     let absent = |message: String| Fault::new(ErrorCode::Unimplemented, message);
-    if wanted.cluster_volume_spec.is_some_and(|spec| !spec.is_null()) {
+    if wanted.cluster_volume_spec.as_ref().is_some_and(|spec| !spec.is_null()) {
         return Err(absent(
             "cluster volumes (CSI) are not supported: use a driver of NFS or the like".into(),
         ));
@@ -95,6 +95,9 @@ fn check_policy(node: &Node, wanted: &VolumeRequest) -> Result<(), Fault> {
     let Some(label) = policy.protection() else { return Ok(()) };
     let known = find(node, &wanted.name).ok().map(|known| VolumePolicy::parse(&known.labels).ok());
     let problem = match known {
+        _ if node.facts_now().is_some_and(|facts| !facts.member) => {
+            "copies and backups need a swarm: run `shoal swarm init` first"
+        }
         _ if wanted.name.is_empty() => "give the volume a name",
         _ if !wanted.driver_opts.is_empty() => "not for a volume that is mounted from elsewhere",
         Some(known) if known != Some(policy) => {
