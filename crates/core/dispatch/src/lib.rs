@@ -12,18 +12,21 @@ mod clocks;
 mod data_files;
 mod departures;
 mod hindrances;
+mod images;
 mod liveness;
 mod lost;
 mod network_map;
 mod orphans;
 mod paths;
 mod rotation;
+mod survivors;
 
 pub use assign::{Difference, SentAssignments};
 pub use clocks::{Clocks, Reading, Verdict};
 pub use data_files::{DataFileChanges, SentDataFiles};
 pub use departures::{Departures, ReleasedStop};
 pub use hindrances::Hindrances;
+pub use images::{ImageSource, Transfers, decide_images, may_fetch};
 pub use liveness::Liveness;
 pub use lost::lost_tasks;
 pub use network_map::{NetworkMap, SentNetworkMap};
@@ -32,3 +35,4 @@ pub use paths::{
     Answer, PathVerdict, data_path_address, is_down, judge_paths, members, path_condition, paths_on,
 };
 pub use rotation::{KeyLag, KeyProgress, key_progress};
+pub use survivors::Survivor;

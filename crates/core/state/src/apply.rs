@@ -221,7 +221,7 @@ impl Snapshot {
             Change::CreateData { .. } | Change::UpdateData { .. } | Change::RemoveData(_) => {
                 self.apply_data_change(stamp, change, events)
             }
-            other => self.apply_network_change(stamp, other, events),
+            other => self.apply_survival_change(stamp, other, events),
         }
     }
 
@@ -495,7 +495,7 @@ impl Snapshot {
         Ok(())
     }
 
-    fn store_task(&mut self, old: Option<&Task>, task: Task, events: &mut Vec<Event>) {
+    pub(crate) fn store_task(&mut self, old: Option<&Task>, task: Task, events: &mut Vec<Event>) {
         self.reindex(old, Some(&task));
         events.push(Event::Task { task: task.id, service: task.service, node: task.node });
         self.tasks.insert(task.id, Arc::new(task));

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use types::{
-    Balance, Cluster, ClusterSpec, Connection, DataId, DataKind, DataSpec, Endpoint, Guest, JobRun,
-    ManagerStatus, NetworkId, NetworkSpec, Node, NodeDescription, NodeId, NodeRole, NodeSpec,
-    NodeStatus, Reason, ServiceId, ServiceSpec, SlotKey, Subnet, Succession, Tally, TaskId,
-    TaskNetwork, TaskState, TaskStatus, UpdateStatus,
+    Balance, Cluster, ClusterSpec, Connection, DataId, DataKind, DataSpec, Endpoint, Guest,
+    ImageKey, JobRun, ManagerStatus, NetworkId, NetworkSpec, Node, NodeDescription, NodeId,
+    NodeRole, NodeSpec, NodeStatus, Reason, ServiceId, ServiceSpec, SharedImage, SlotKey, Subnet,
+    Succession, Tally, TaskId, TaskNetwork, TaskState, TaskStatus, UpdateStatus,
 };
 
 /// One change. Lists of tasks keep a change of thousands small.
@@ -175,6 +175,33 @@ pub enum Change {
     RemoveData(DataId),
     /// Replaces the record of a guest; one without connections is removed. From level 3 on.
     SetGuest(Box<Guest>),
+    /// Stores a record; a current one takes the name from the others. From level 3 on.
+    SetImage(Box<SharedImage>),
+    KeepImage {
+        key: ImageKey,
+        keepers: Vec<NodeId>,
+    },
+    /// Removes a record, unless it has become current again.
+    RemoveImage(ImageKey),
+    /// Replaces the record of that name and version; version 0 makes one. From level 3 on.
+    SetVolume(Box<types::Volume>),
+    RemoveVolume {
+        name: String,
+        version: u64,
+    },
+    /// Has no effect once there is one.
+    SetBackupKey(types::Secret),
+    /// Takes in a task that began after the file of a restore. Its service takes over a newer
+    /// template, and more replicas.
+    AdoptTask {
+        task: Box<types::Task>,
+        spec: Arc<types::TaskSpec>,
+    },
+    /// A restore waits for this node no longer; addresses of its unknown tasks rest.
+    SettleNode {
+        id: NodeId,
+        in_use: Vec<types::Attachment>,
+    },
     /// It is not any more on a network that it was connected to.
     DisconnectTask {
         task: TaskId,
@@ -244,6 +271,7 @@ impl Author {
             | Change::RemoveNetwork(_)
             | Change::CreateData { .. }
             | Change::UpdateData { .. }
+            | Change::SetImage(_)
             | Change::RemoveData(_) => self == Self::Api,
             Change::SetNodeNumber { .. }
             | Change::AdmitTasks(_)
@@ -263,10 +291,18 @@ impl Author {
             | Change::DesireTasks { .. }
             | Change::RemoveTasks(_)
             | Change::SetTally { .. } => self == Self::Orchestrator,
-            Change::AssignTasks(_) => self == Self::Scheduler,
-            Change::DescribeNode { .. } | Change::SetNodeStatus { .. } | Change::ReportTasks(_) => {
-                self == Self::Dispatch
+            Change::AdoptTask { .. } | Change::SetVolume(_) => {
+                matches!(self, Self::Api | Self::Dispatch)
             }
+            Change::AssignTasks(_) => self == Self::Scheduler,
+            Change::DescribeNode { .. }
+            | Change::SetNodeStatus { .. }
+            | Change::KeepImage { .. }
+            | Change::RemoveImage(_)
+            | Change::RemoveVolume { .. }
+            | Change::SetBackupKey(_)
+            | Change::SettleNode { .. }
+            | Change::ReportTasks(_) => self == Self::Dispatch,
             Change::RaiseFormatLevel(_)
             | Change::EndSuccession { .. }
             | Change::SetNodeRole { .. }

@@ -81,6 +81,14 @@ impl Restore {
         self.guests.push(guest);
     }
 
+    pub fn image(&mut self, image: types::SharedImage) {
+        self.state.images.insert(image);
+    }
+
+    pub fn volume(&mut self, volume: types::Volume) {
+        self.state.volumes.insert(volume.name.clone(), Arc::new(volume));
+    }
+
     pub fn tally(&mut self, service: ServiceId, slot: SlotKey, tally: Tally) {
         self.state.tallies.insert((service, slot), Arc::new(tally));
     }

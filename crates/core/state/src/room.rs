@@ -24,8 +24,10 @@ fn is_remedy(view: &Snapshot, change: &Change) -> bool {
         Change::RemoveService(_)
         | Change::RemoveNetwork(_)
         | Change::RemoveNode(_)
+        | Change::SetVolume(_)
         | Change::DesireTasks { .. }
         | Change::DisconnectTask { .. } => true,
+        Change::SetImage(image) => !image.is_current,
         Change::UpdateNode { spec, .. } => spec.availability == Availability::Drain,
         Change::UpdateService { id, spec, .. } => {
             let known = view.service(*id).map(|service| &service.spec.mode);

@@ -33,10 +33,12 @@ mod random_name;
 mod schedule;
 mod security_options;
 mod service;
+mod shared_image;
 mod size;
 mod spec;
 mod task;
 mod volume;
+mod volume_mounts;
 pub mod volume_policy;
 pub mod wishes;
 
@@ -48,7 +50,7 @@ pub use check::{
     check_labels, check_local_network_spec, check_network_spec, check_node_spec, check_udp_ports,
     check_volume_name, from_config,
 };
-pub use cluster::{Cluster, ClusterSpec, Succession};
+pub use cluster::{Cluster, ClusterSpec, Restoration, Succession};
 pub use constraint::{Comparison, Constraint, ConstraintKey, Matchable, Operator};
 pub use container::{
     BindOptions, ContainerSpec, DeviceMapping, DnsConfig, FileReference, Healthcheck, HostOptions,
@@ -86,6 +88,7 @@ pub use paths::{BadPath, NetworkCheck, PathCheck, PathTrouble, TunnelCheck};
 pub use random_name::random_name;
 pub use schedule::Schedule;
 pub use service::{Balance, JobRun, Reason, Revision, Service, UpdateState, UpdateStatus};
+pub use shared_image::{ImageKey, ImageOrigin, SharedImage};
 pub use size::parse_size;
 pub use spec::{
     EndpointSpec, FailureAction, LogDriver, NetworkAttachment, Placement, PortSpec, ReplicatedJob,

@@ -9,14 +9,18 @@ mod container;
 mod data_files;
 mod db;
 mod dial;
+mod images;
 mod listening;
 mod logs;
 mod run;
 mod session;
 mod task;
+mod volumes;
 
 pub use db::networks::NetworkDb;
 pub use db::{DbError, TaskDb};
 pub use dial::GrpcDialer;
+pub use images::{ImageLinks, ImageProvider, SharedImages, pull};
 pub use logs::LogUplink;
 pub use run::{Agent, AgentHandle, Call, NodeOrders, Options, PathLinks};
+pub use volumes::VolumeEnds;

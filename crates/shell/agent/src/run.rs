@@ -12,7 +12,10 @@ mod contact;
 mod network_map;
 mod options;
 mod orders;
+mod survivors;
+mod tasks;
 mod upload;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,15 +23,13 @@ use std::sync::Arc;
 use base::{Id, IdSource, Millis};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use lifecycle::{DesiredTask, Observation};
+use lifecycle::DesiredTask;
 use ports::network::Network;
 use ports::runtime::Runtime;
 use ports::{Clock, Link, LinkError, SessionDialer};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
-use types::{
-    Condition, NetworkMapUpdate, NodeDescription, NodeId, TaskId, TaskSpec, TaskState, TaskStatus,
-};
+use types::{Condition, NetworkMapUpdate, NodeDescription, NodeId, TaskId, TaskState, TaskStatus};
 use wire::agent_v1::{StoredNode, StoredTask};
 use wire::v1::manager_message::Message as In;
 use wire::v1::node_message::Message as Out;
@@ -40,26 +41,24 @@ use self::contact::Contact;
 pub use self::contact::PathLinks;
 use self::network_map::{Queue, carry_out};
 pub use self::options::{AgentHandle, Call, NodeOrders, Options};
-use crate::container::{TaskIdentity, TaskNetworking, scope};
 use crate::data_files::{self, DataFiles};
 use crate::db::{Batch, DbError, FORMAT, TaskDb};
-use crate::listening::Listening;
 use crate::logs::LogUplink;
 use crate::session::Choice;
-use crate::task::{ConnectionUpdate, Node, TaskLoop, Update, assigned, observed};
+use crate::task::{ConnectionUpdate, Node, Update};
 
 /// Updates of task loops waiting for the agent.
 const UPDATES_MAX: usize = 1_024;
 /// Updates taken in one turn, so that one transaction carries many.
 const UPDATES_PER_TURN: usize = 512;
-/// Wait before containers are looked for again, when that failed at the start.
-const OBSERVE_RETRY: Millis = Millis::from_secs(1);
 
 struct LocalTask {
     stored: StoredTask,
     status: TaskStatus,
     wanted: watch::Sender<DesiredTask>,
     connected: watch::Sender<ConnectionUpdate>,
+    /// Names of its volumes.
+    mounted: Vec<String>,
 }
 
 enum Connection {
@@ -121,6 +120,7 @@ pub struct Agent<R, N, C, D> {
     /// Secrets and configs.
     data_files: watch::Sender<DataFiles>,
     calls: mpsc::Sender<Call>,
+    volumes: volumes::Volumes,
 }
 
 enum Cause {
@@ -132,6 +132,7 @@ enum Cause {
     Described,
     Conditions,
     Uploaded,
+    Volumes,
     Checked(Option<CheckResult>),
 }
 
@@ -161,6 +162,7 @@ where
             network: options.network,
             clock: options.clock,
             updates: updates_tx,
+            images: options.images,
         };
         let node = Arc::new(node);
         let map_queue = Arc::new(Queue::default());
@@ -171,6 +173,7 @@ where
             true => options.hostname,
             false => stored.name.clone(),
         };
+        let (volumes, ends) = volumes::Volumes::new(&stored.volumes);
         let agent = Self {
             node,
             dialer: Arc::new(options.dialer),
@@ -199,8 +202,9 @@ where
             checks: Checks::new(),
             data_files: watch::Sender::new(DataFiles::default()),
             calls: options.calls,
+            volumes,
         };
-        Ok((agent, AgentHandle { orders: orders_rx }))
+        Ok((agent, AgentHandle { orders: orders_rx, volumes: ends }))
     }
 
     /// Adopts what runs, then serves until shutdown. Containers go on when this returns.
@@ -208,6 +212,7 @@ where
     /// # Errors
     /// When the node's own record cannot be read or written.
     pub async fn run(mut self, mut shutdown: watch::Receiver<bool>) -> Result<(), DbError> {
+        self.follow_volumes();
         self.adopt(&mut shutdown).await?;
         loop {
             let at = self.next_timer();
@@ -219,6 +224,7 @@ where
                 cause = next_of(&mut self.connection) => cause,
                 Ok(()) = self.description.changed() => Cause::Described,
                 Ok(()) = self.conditions.changed() => Cause::Conditions,
+                () = self.volumes.changed(&clock) => Cause::Volumes,
                 Some(_) = self.upload_tasks.join_next() => Cause::Uploaded,
                 Some(done) = self.checks.join_next() => Cause::Checked(done.ok()),
                 () = clock.sleep_until(at) => Cause::Timer,
@@ -231,127 +237,15 @@ where
                 Cause::Message(None) => self.hang_up("closed by the manager"),
                 Cause::Described => self.describe(),
                 Cause::Conditions => self.beat(),
+                Cause::Volumes => {}
                 Cause::Uploaded => self.uploads.retain(|_, upload| !upload.is_finished()),
                 Cause::Checked(done) => done.into_iter().for_each(|done| self.checked(done)),
                 Cause::Timer => self.on_timer(),
             }
             while self.loops.try_join_next().is_some() {}
             self.report();
+            self.follow_volumes();
         }
-    }
-
-    /// Takes up the tasks on record with what is there of them, and removes what belongs to none.
-    async fn adopt(&mut self, shutdown: &mut watch::Receiver<bool>) -> Result<(), DbError> {
-        let (stored, _) = self.db.load()?;
-        let seen = loop {
-            match self.node.runtime.observe().await {
-                Ok(seen) => break seen,
-                Err(error) => {
-                    tracing::error!(%error, "containers cannot be observed, trying again")
-                }
-            }
-            let at = Millis(self.node.clock.monotonic().0 + OBSERVE_RETRY.0);
-            tokio::select! {
-                biased;
-                _ = shutdown.wait_for(|stop| *stop) => return Ok(()),
-                () = self.node.clock.sleep_until(at) => {}
-            }
-        };
-        let mut found: BTreeMap<String, Observation> =
-            seen.into_iter().map(|one| (one.id, observed(&one.state))).collect();
-        for task in stored {
-            let Some(id) = task.assignment.as_ref().and_then(|a| TaskId::from_bytes(&a.task))
-            else {
-                continue;
-            };
-            let observed = found.remove(&id.to_string()).unwrap_or(Observation::Absent);
-            self.start_task(id, task, observed);
-        }
-        for id in found.into_keys() {
-            tracing::warn!(container.id = id, "container of no task, removed");
-            if let Err(error) = self.node.runtime.remove(&id).await {
-                tracing::warn!(container.id = id, %error, "container of no task was not removed");
-            }
-        }
-        self.detach_strangers().await;
-        Ok(())
-    }
-
-    async fn detach_strangers(&mut self) {
-        let attached = self.node.network.observe().await.unwrap_or_default();
-        for id in attached {
-            let known = id.parse().is_ok_and(|id: TaskId| self.tasks.contains_key(&id));
-            if !known && let Err(error) = self.node.network.detach(&id).await {
-                tracing::warn!(task.id = id, %error, "network of no task could not be removed");
-            }
-        }
-    }
-
-    /// Begins a task's loop.
-    fn start_task(&mut self, id: TaskId, stored: StoredTask, observed: Observation) {
-        let (Some(assignment), Some(revision)) = (&stored.assignment, &stored.revision) else {
-            tracing::error!(task.id = %id, "task without a template passed over");
-            return;
-        };
-        let spec = revision.spec.clone().unwrap_or_default();
-        let (service, mut spec) = match (wire::id(&assignment.service, "service"), spec.try_into())
-        {
-            (Ok(service), Ok(spec)) => (service, TaskSpec::clone(&spec)),
-            (Err(fault), _) | (_, Err(fault)) => {
-                tracing::error!(task.id = %id, %fault, "task that makes no sense passed over");
-                return;
-            }
-        };
-        let identity = TaskIdentity {
-            id,
-            service,
-            service_name: revision.service_name.clone(),
-            slot: types::Slot::from_number(assignment.slot),
-            node: self.node_id,
-            node_name: self.hostname.clone(),
-            host_name: host_name().unwrap_or_else(|| self.hostname.clone()),
-        };
-        let platform = self.description.borrow().platform.clone();
-        let scope = scope(&identity, revision.service_labels.clone(), &platform);
-        let refused = scope.fill(&mut spec.container).err();
-        let spec = Arc::new(spec);
-        let status = stored.status.clone().and_then(|status| status.try_into().ok());
-        let status = status.unwrap_or_else(|| assigned(self.node.clock.now()));
-        let network = match TaskNetworking::new(&identity, &spec, assignment.network.as_ref()) {
-            Ok(network) => network,
-            Err(fault) => {
-                tracing::error!(task.id = %id, %fault, "task that makes no sense passed over");
-                return;
-            }
-        };
-        let wanted = wanted_of(assignment.desired);
-        let (tx, rx) = watch::channel(wanted);
-        // What it refers to came before it, in this session or in the one to come.
-        let number = self.network_maps.max(1);
-        let (connect, connected) = watch::channel((number, network.container.connected.clone()));
-        self.loops.spawn(
-            TaskLoop {
-                node: Arc::clone(&self.node),
-                identity,
-                spec,
-                status: status.clone(),
-                observed,
-                network,
-                listening: Listening::new(assignment.network.as_ref()),
-                network_map: (number, self.carried.clone()),
-                wanted: rx,
-                connected,
-                unconnected: None,
-                scope,
-                refused,
-                data_files: self.data_files.subscribe(),
-                given: Vec::new(),
-                answered: self.answered.subscribe(),
-                claims: wire::names_from_wire(assignment.claims.clone()),
-            }
-            .run(),
-        );
-        self.tasks.insert(id, LocalTask { stored, status, wanted: tx, connected: connect });
     }
 
     fn next_timer(&self) -> Millis {
@@ -436,8 +330,10 @@ where
             index,
             format_level: types::limits::FORMAT_LEVEL,
             answers_calls: true,
+            incarnation: self.stored.incarnation,
         };
         self.send(Out::Hello(hello));
+        self.volumes.forget_sent();
         // Everything is reported anew: what the last session took may not have been stored.
         self.unreported = self.tasks.iter().map(|(id, task)| (*id, task.status.clone())).collect();
     }
@@ -481,11 +377,9 @@ where
             self.contact.heard(now);
         }
         match message.message {
-            Some(In::Welcome(welcome)) => {
-                self.choice.succeeded();
-                self.set_heartbeat(welcome.heartbeat_ms);
-                self.orders.send_modify(|orders| orders.connected = true);
-            }
+            Some(In::Welcome(welcome)) => self.follow(welcome)?,
+            Some(In::Dismiss(dismissed)) => self.dismiss(&dismissed),
+            Some(In::Images(images)) => crate::images::take(self.node.images.as_ref(), images),
             Some(In::Redirect(redirect)) => {
                 self.choice.redirected(redirect.leader);
                 self.hang_up("sent to another manager");
@@ -501,7 +395,11 @@ where
                 let upload = Id::from_bytes(&end.id).and_then(|id| self.uploads.remove(&id));
                 upload.inspect(AbortHandle::abort);
             }
-            Some(In::Heartbeat(answer)) => self.compare_clocks(now, answer.time),
+            Some(In::Heartbeat(answer)) => {
+                self.compare_clocks(now, answer.time);
+                self.volumes.take_leases(&answer);
+            }
+            Some(In::Volumes(orders)) => self.take_volume_orders(orders.orders)?,
             None => {}
         }
         Ok(())
@@ -510,7 +408,8 @@ where
     /// Whoever calls gives up by himself when nobody has the time.
     fn pass_on(&mut self, call: v1::Call) {
         if let Connection::Up(session) = &self.connection {
-            let call = Call { manager: session.address.clone(), id: call.id.into() };
+            let call =
+                Call { manager: session.address.clone(), id: call.id.into(), peer: call.peer };
             if self.calls.try_send(call).is_err() {
                 tracing::warn!("a manager's call is not answered: too many at a time");
             }
@@ -536,6 +435,7 @@ where
                 }
             }
         }
+        self.note_survivors(&mut batch);
         if batch.is_empty() { Ok(()) } else { self.db.write(&batch) }
     }
 
@@ -555,10 +455,6 @@ where
             .collect();
         self.send(Out::Report(v1::StatusReport { tasks, complete }));
     }
-}
-
-fn host_name() -> Option<String> {
-    std::fs::read_to_string("/proc/sys/kernel/hostname").ok().map(|name| name.trim().to_owned())
 }
 
 fn wanted_of(desired: i32) -> DesiredTask {

@@ -262,3 +262,30 @@ pub(crate) async fn set_guest(
     })
     .await
 }
+
+/// Tells the leader what has become of an image on this node.
+pub(crate) async fn report_image(
+    tls: &Arc<NodeTls>,
+    managers: &[String],
+    report: &v1::ImageReport,
+) -> Result<(), Fault> {
+    ask_as_member(tls, managers, |channel| async move {
+        DispatcherClient::new(channel).report_image(report.clone()).await
+    })
+    .await
+    .map(drop)
+}
+
+/// The leader that the manager at this address knows, asked once.
+pub(crate) async fn leader_at(
+    tls: &Arc<NodeTls>,
+    address: &str,
+    limit: Duration,
+) -> Result<String, String> {
+    let asked = async {
+        DispatcherClient::new(own_channel(address, tls)?).managers(v1::ManagersRequest {}).await
+    };
+    let answer = tokio::time::timeout(limit, asked).await.map_err(|_| "it does not answer")?;
+    let leader = answer.map_err(|status| fault_of(&status).message)?.into_inner().leader;
+    if leader.is_empty() { Err("it knows no leader".to_owned()) } else { Ok(leader) }
+}

@@ -63,6 +63,8 @@ pub struct Parts {
     pub conditions: watch::Sender<Vec<Condition>>,
     /// Answers the requests that other managers forward.
     pub answerer: Answerer,
+    /// Serves the streams that other nodes open to this one.
+    pub peer_answerer: manager::peers::PeerAnswerer,
 }
 
 impl ManagerPart {
@@ -102,6 +104,11 @@ impl ManagerPart {
             dispatcher: handle,
             broker,
             answerer: parts.answerer,
+            exchange: manager::peers::Exchange::new(
+                cluster.clone(),
+                parts.node,
+                parts.peer_answerer,
+            ),
         };
         let mut tasks = JoinSet::new();
         tasks.spawn(manager::reconcile::run(
@@ -123,14 +130,7 @@ impl ManagerPart {
         let (data_dir, told) = (parts.data_dir.clone(), parts.conditions.clone());
         tasks.spawn(conditions::keep(store.clone(), data_dir, told, stopped.clone()));
         tasks.spawn(cluster.events().clone().run(store.clone(), stopped.clone()));
-        let (taker, passed_on) = diverted(&parts.tls, manager::ENGINE_PROTOCOL)?;
-        tasks.spawn(until(stopped.clone(), manager::serve_managers(passed_on, managers.clone())));
-        let (called, answers) = diverted(&parts.tls, manager::CALL_PROTOCOL)?;
-        let answers = manager::take_answers(answers, managers.dispatcher.calls().clone());
-        tasks.spawn(until(stopped.clone(), answers));
-        let incoming = pki::accept_stream(listener, &parts.tls)?;
-        let incoming = incoming.divert(store.raft().divert()).divert(taker).divert(called);
-        tasks.spawn(serve(manager::router(managers), incoming, stopped));
+        open_port(&mut tasks, listener, &parts.tls, managers, stopped)?;
         Ok(Self { cluster, store, stop, tasks })
     }
 
@@ -181,6 +181,28 @@ impl ManagerPart {
     }
 }
 
+/// Starts a task for each protocol of the managers' port.
+fn open_port(
+    tasks: &mut JoinSet<()>,
+    listener: tokio::net::TcpListener,
+    tls: &Arc<NodeTls>,
+    managers: Managers<Replicated, SystemClock>,
+    stopped: watch::Receiver<bool>,
+) -> Result<()> {
+    let (taker, passed_on) = diverted(tls, manager::ENGINE_PROTOCOL)?;
+    tasks.spawn(until(stopped.clone(), manager::serve_managers(passed_on, managers.clone())));
+    let (called, answers) = diverted(tls, manager::CALL_PROTOCOL)?;
+    let answers = manager::take_answers(answers, managers.dispatcher.calls().clone());
+    tasks.spawn(until(stopped.clone(), answers));
+    let (met, streams) = diverted(tls, manager::peers::PROTOCOL)?;
+    tasks.spawn(until(stopped.clone(), managers.exchange.clone().serve(streams)));
+    let incoming = pki::accept_stream(listener, tls)?;
+    let incoming =
+        incoming.divert(managers.store.raft().divert()).divert(taker).divert(called).divert(met);
+    tasks.spawn(serve(manager::router(managers), incoming, stopped));
+    Ok(())
+}
+
 /// Answers on the managers' port until the manager stops.
 async fn serve(services: Routes, incoming: pki::Incoming, mut stopped: watch::Receiver<bool>) {
     let serving = tonic::transport::Server::builder()
@@ -219,6 +241,22 @@ async fn until(mut stopped: watch::Receiver<bool>, work: impl Future<Output = ()
 /// When the store or its key cannot be used.
 pub fn reform(parts: Parts) -> BoxFuture<'static, Result<()>> {
     Box::pin(reform_with(parts))
+}
+
+/// Makes the store of a manager that begins alone with this state.
+///
+/// # Errors
+/// When the store or its key cannot be written.
+pub fn seed(parts: Parts, view: Snapshot) -> BoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        let options =
+            options(&parts, parts.keys.make_data()?, StateMachine::default(), Box::new(|_| {}));
+        let status = ManagerStatus { raft_id: parts.raft_id, address: parts.advertise.to_string() };
+        let alone = view.with_one_manager(view.index(), parts.node, &status);
+        store::seed(options, alone, view.index())
+            .await
+            .context("the managers' store cannot be made")
+    })
 }
 
 async fn reform_with(parts: Parts) -> Result<()> {

@@ -288,6 +288,8 @@ fn cluster(spec: ClusterSpec) -> Cluster {
         unlock_key: String::new(),
         trust: String::new(),
         succession: None,
+        restored: None,
+        backup_key: types::Secret::default(),
         format_level: types::limits::FORMAT_LEVEL,
         epoch: 1,
         data_path_port: 4789,
@@ -341,6 +343,7 @@ fn node(words: &[&str], now: Timestamp) -> Option<Node> {
         meta: Meta::default(),
         spec: NodeSpec { labels: labels("label."), role, availability, ..NodeSpec::default() },
         description: NodeDescription {
+            format_level: types::limits::FORMAT_LEVEL,
             hostname: name.to_owned(),
             platform: Platform { architecture, os: "linux".into(), ..Platform::default() },
             resources,

@@ -33,6 +33,9 @@ pub(crate) struct Session {
     /// It opens connections when it is asked to.
     pub answers_calls: bool,
     pub inventory: Inventory,
+    /// It has reported survivors of a restore, which is not stored yet.
+    pub is_unsettled: bool,
+    pub sent_volumes: Option<wire::v1::VolumeOrders>,
     /// Faults that the node reports about itself; `None` before its first heartbeat.
     pub conditions: Option<Vec<Condition>>,
     /// Bad paths to other nodes that the node reports.
@@ -48,6 +51,7 @@ pub(crate) struct Session {
     told: SentAssignments,
     sent_data_files: SentDataFiles,
     told_any: bool,
+    sent_images: Option<state::ImageTable>,
     directive: Option<Directive>,
 }
 
@@ -59,6 +63,8 @@ impl Session {
             greeted: false,
             answers_calls: false,
             inventory: Inventory::Awaited,
+            is_unsettled: false,
+            sent_volumes: None,
             conditions: None,
             bad_paths: Vec::new(),
             programmed: 0,
@@ -69,6 +75,7 @@ impl Session {
             told: SentAssignments::default(),
             sent_data_files: SentDataFiles::default(),
             told_any: false,
+            sent_images: None,
             directive: None,
         }
     }
@@ -131,6 +138,11 @@ impl Session {
     ) -> bool {
         if !self.greeted {
             return true;
+        }
+        if let Some(images) = messages::images(view, &mut self.sent_images)
+            && !self.send(Out::Images(images))
+        {
+            return false;
         }
         let directive = messages::directive(view, node);
         if directive.is_some() && directive != self.directive {

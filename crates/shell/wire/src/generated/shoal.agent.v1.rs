@@ -18,7 +18,7 @@ pub struct StoredNetwork {
     #[prost(message, optional, tag = "2")]
     pub network: ::core::option::Option<super::super::v1::LocalNetwork>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StoredNode {
     #[prost(uint32, tag = "1")]
     pub format: u32,
@@ -30,4 +30,10 @@ pub struct StoredNode {
     pub managers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "5")]
     pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "6")]
+    pub incarnation: u64,
+    #[prost(bytes = "bytes", repeated, tag = "7")]
+    pub survivors: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(message, repeated, tag = "8")]
+    pub volumes: ::prost::alloc::vec::Vec<super::super::v1::VolumeOrder>,
 }

@@ -855,6 +855,9 @@ pub struct NodeDescription {
     /// digest of the authorities that it trusts
     #[prost(string, tag = "10")]
     pub trust: ::prost::alloc::string::String,
+    /// of its program; zero before level 3
+    #[prost(uint32, tag = "11")]
+    pub format_level: u32,
 }
 /// Where a node's data path ends, and what it must not collide with.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1069,6 +1072,23 @@ pub struct Cluster {
     /// while another authority takes over
     #[prost(message, optional, tag = "21")]
     pub succession: ::core::option::Option<Succession>,
+    #[prost(message, optional, tag = "22")]
+    pub restored: ::core::option::Option<Restoration>,
+    /// secret
+    #[prost(string, tag = "23")]
+    pub backup_key: ::prost::alloc::string::String,
+}
+/// The last restore from a file.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Restoration {
+    #[prost(uint64, tag = "1")]
+    pub incarnation: u64,
+    #[prost(uint64, tag = "2")]
+    pub at: u64,
+    #[prost(uint64, tag = "3")]
+    pub index: u64,
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub awaited: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// The authority that takes over once every node trusts it. Key and tokens are secret.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1104,6 +1124,32 @@ pub struct Error {
     pub message: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub hint: ::prost::alloc::string::String,
+}
+/// An image that was built or loaded on a node, under one of its names.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SharedImage {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    /// otherwise loaded
+    #[prost(bool, tag = "3")]
+    pub built: bool,
+    #[prost(string, tag = "4")]
+    pub architecture: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub node: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "6")]
+    pub current: bool,
+    #[prost(bytes = "bytes", repeated, tag = "7")]
+    pub keepers: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageKey {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1519,6 +1565,179 @@ impl ErrorCode {
             _ => None,
         }
     }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Volume {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+    #[prost(uint64, tag = "4")]
+    pub generation: u64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub home: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "6")]
+    pub holder: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "7")]
+    pub holder_is_whole: bool,
+    /// 1 open, 2 catching up, 3 stopping, 4 sealing, 5 opening, 6 replacing
+    #[prost(int32, tag = "8")]
+    pub phase: i32,
+    #[prost(btree_map = "string, string", tag = "9")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(bytes = "bytes", repeated, tag = "10")]
+    pub services: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", repeated, tag = "11")]
+    pub apart: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    #[prost(bytes = "bytes", tag = "12")]
+    pub target: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "13")]
+    pub accepts_loss: bool,
+    #[prost(message, optional, tag = "14")]
+    pub arrival: ::core::option::Option<VolumeArrival>,
+    #[prost(message, optional, tag = "15")]
+    pub job: ::core::option::Option<VolumeJob>,
+    #[prost(message, optional, tag = "16")]
+    pub outcome: ::core::option::Option<JobOutcome>,
+    #[prost(uint64, tag = "17")]
+    pub backup_tried: u64,
+    #[prost(uint64, optional, tag = "18")]
+    pub backup_done: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeArrival {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub from: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub at: u64,
+    /// 1 move, 2 failover, 3 empty
+    #[prost(int32, tag = "3")]
+    pub kind: i32,
+    #[prost(uint64, optional, tag = "4")]
+    pub copy_of: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "5")]
+    pub loss_ms: ::core::option::Option<u64>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeJob {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub node: ::prost::bytes::Bytes,
+    /// 1 backup, 2 restore, 3 use
+    #[prost(int32, tag = "3")]
+    pub action: i32,
+    #[prost(uint64, optional, tag = "4")]
+    pub at: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "5")]
+    pub name: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobOutcome {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(bool, tag = "2")]
+    pub failed: bool,
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeNumber {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+}
+/// All records that concern a node, each time.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeOrders {
+    #[prost(message, repeated, tag = "1")]
+    pub orders: ::prost::alloc::vec::Vec<VolumeOrder>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct VolumeOrder {
+    #[prost(message, optional, tag = "1")]
+    pub volume: ::core::option::Option<Volume>,
+    #[prost(string, optional, tag = "2")]
+    pub holder_address: ::core::option::Option<::prost::alloc::string::String>,
+    /// secret, never stored
+    #[prost(string, optional, tag = "3")]
+    pub password: ::core::option::Option<::prost::alloc::string::String>,
+    /// the same
+    #[prost(string, optional, tag = "4")]
+    pub target_secret: ::core::option::Option<::prost::alloc::string::String>,
+    /// for a holder: those of the tasks that may come to it
+    #[prost(string, repeated, tag = "5")]
+    pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Everything that a node has, each time.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeVolumes {
+    #[prost(uint64, tag = "1")]
+    pub free_bytes: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub local: ::prost::alloc::vec::Vec<LocalVolume>,
+    #[prost(message, repeated, tag = "3")]
+    pub replicas: ::prost::alloc::vec::Vec<ReplicaReport>,
+    /// versions of its orders
+    #[prost(message, repeated, tag = "4")]
+    pub seen: ::prost::alloc::vec::Vec<VolumeNumber>,
+    /// since the ages in it were measured
+    #[prost(uint64, tag = "5")]
+    pub delay_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct LocalVolume {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(btree_map = "string, string", tag = "2")]
+    pub labels: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    #[prost(uint64, optional, tag = "3")]
+    pub size_bytes: ::core::option::Option<u64>,
+    #[prost(bool, tag = "4")]
+    pub external: bool,
+    #[prost(string, optional, tag = "5")]
+    pub kept: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReplicaReport {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub generation: u64,
+    /// 1 open, 2 caught up with `holder`, 3 sealed at `version`, 4 partial, 5 whole
+    #[prost(int32, tag = "4")]
+    pub state: i32,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub holder: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "6")]
+    pub version: u64,
+    #[prost(uint64, optional, tag = "7")]
+    pub copy_age_ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "8")]
+    pub home_silence_ms: ::core::option::Option<u64>,
+    #[prost(uint64, optional, tag = "9")]
+    pub pause_ms: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "10")]
+    pub round_bytes: u64,
+    #[prost(string, optional, tag = "11")]
+    pub problem: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(string, optional, tag = "12")]
+    pub remark: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, optional, tag = "13")]
+    pub outcome: ::core::option::Option<JobOutcome>,
+    #[prost(uint64, optional, tag = "14")]
+    pub copy_of: ::core::option::Option<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Empty {}
@@ -4230,7 +4449,7 @@ pub struct ManagersResponse {
 /// From the node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeMessage {
-    #[prost(oneof = "node_message::Message", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "node_message::Message", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub message: ::core::option::Option<node_message::Message>,
 }
 /// Nested message and enum types in `NodeMessage`.
@@ -4249,6 +4468,10 @@ pub mod node_message {
         Programmed(super::Programmed),
         #[prost(message, tag = "6")]
         Checked(super::NetworkChecked),
+        #[prost(message, tag = "7")]
+        Survivors(super::Survivors),
+        #[prost(message, tag = "8")]
+        Volumes(super::NodeVolumes),
     }
 }
 /// The network map is carried out up to this index: names, balancers and routes are as it says.
@@ -4265,7 +4488,7 @@ pub struct Hello {
     pub protocol: u32,
     #[prost(message, optional, tag = "2")]
     pub description: ::core::option::Option<NodeDescription>,
-    /// What the node last had, for the log only: a session always starts with a full set.
+    /// The last assignments that the node had: a session always starts with a full set.
     #[prost(uint64, tag = "3")]
     pub epoch: u64,
     #[prost(uint64, tag = "4")]
@@ -4276,6 +4499,9 @@ pub struct Hello {
     /// Takes `Call`.
     #[prost(bool, tag = "6")]
     pub answers_calls: bool,
+    /// that it follows in `epoch`
+    #[prost(uint64, tag = "7")]
+    pub incarnation: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Heartbeat {
@@ -4291,6 +4517,9 @@ pub struct Heartbeat {
     /// Paths to peers that something is wrong with: all of them, each time.
     #[prost(message, repeated, tag = "4")]
     pub paths: ::prost::alloc::vec::Vec<BadPath>,
+    /// the node's monotonic clock
+    #[prost(uint64, tag = "5")]
+    pub asked_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BadPath {
@@ -4309,6 +4538,9 @@ pub struct BadPath {
 pub struct Call {
     #[prost(bytes = "bytes", tag = "1")]
     pub id: ::prost::bytes::Bytes,
+    /// The connection leads on to another node instead. For nodes of level 3.
+    #[prost(message, optional, tag = "2")]
+    pub peer: ::core::option::Option<PeerCall>,
 }
 /// Look at one network: the answer has the same id.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4382,7 +4614,7 @@ pub struct TaskReport {
 pub struct ManagerMessage {
     #[prost(
         oneof = "manager_message::Message",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14"
     )]
     pub message: ::core::option::Option<manager_message::Message>,
 }
@@ -4412,6 +4644,12 @@ pub mod manager_message {
         DataFiles(super::DataFiles),
         #[prost(message, tag = "11")]
         Call(super::Call),
+        #[prost(message, tag = "12")]
+        Images(super::SharedImages),
+        #[prost(message, tag = "13")]
+        Dismiss(super::Dismiss),
+        #[prost(message, tag = "14")]
+        Volumes(super::VolumeOrders),
     }
 }
 /// Secrets and configs of the node's tasks, before the tasks that need them. A node keeps them in
@@ -4450,11 +4688,17 @@ pub struct Redirect {
     #[prost(string, tag = "1")]
     pub leader: ::prost::alloc::string::String,
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct HeartbeatAck {
     /// the manager's clock
     #[prost(uint64, tag = "1")]
     pub time: u64,
+    /// of the heartbeat
+    #[prost(uint64, tag = "2")]
+    pub asked_ms: u64,
+    /// generations of the copied volumes whose home the node is
+    #[prost(message, repeated, tag = "3")]
+    pub leases: ::prost::alloc::vec::Vec<VolumeNumber>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Welcome {
@@ -4462,6 +4706,12 @@ pub struct Welcome {
     pub protocol: u32,
     #[prost(uint64, tag = "2")]
     pub heartbeat_ms: u64,
+    /// zero from managers before level 3
+    #[prost(uint64, tag = "3")]
+    pub epoch: u64,
+    /// zero: never restored from a file
+    #[prost(uint64, tag = "4")]
+    pub incarnation: u64,
 }
 /// Sent at the start and whenever something of it changes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4538,6 +4788,9 @@ pub struct TaskAssignment {
         ::prost::alloc::string::String,
         Names,
     >,
+    /// that must be open on the node before it is created
+    #[prost(string, repeated, tag = "8")]
+    pub volumes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// What a task's container sees of the network, and how it leaves it.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4585,6 +4838,101 @@ pub struct LogsPublish {
     pub warning: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
     pub done: bool,
+}
+/// Records of images, before the tasks that need them: all at the start of a session, then changes.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SharedImages {
+    #[prost(bool, tag = "1")]
+    pub full: bool,
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+    #[prost(message, repeated, tag = "3")]
+    pub changed: ::prost::alloc::vec::Vec<SharedImage>,
+    #[prost(message, repeated, tag = "4")]
+    pub removed: ::prost::alloc::vec::Vec<ImageKey>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ImageReport {
+    #[prost(oneof = "image_report::Report", tags = "1, 2, 3, 4")]
+    pub report: ::core::option::Option<image_report::Report>,
+}
+/// Nested message and enum types in `ImageReport`.
+pub mod image_report {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Report {
+        #[prost(message, tag = "1")]
+        Named(super::SharedImage),
+        /// named before the node joined: a name of the cluster stays
+        #[prost(message, tag = "2")]
+        Offered(super::SharedImage),
+        #[prost(message, tag = "3")]
+        Withdrawn(super::ImageKey),
+        /// as in `PeerRequest`
+        #[prost(string, tag = "4")]
+        Fetched(::prost::alloc::string::String),
+    }
+}
+/// First message on a connection of the protocol `shoal-peer`: the node that it should lead to.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerRequest {
+    /// any node that has it: the ID of a shared image, or a whole reference
+    #[prost(string, tag = "1")]
+    pub image: ::prost::alloc::string::String,
+    /// nodes that have failed to send it
+    #[prost(bytes = "bytes", repeated, tag = "2")]
+    pub avoid: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// only the answer is wanted
+    #[prost(bool, tag = "3")]
+    pub probe: bool,
+    /// without an image: the holder of one of the caller's volumes
+    #[prost(bytes = "bytes", tag = "4")]
+    pub node: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerReply {
+    /// the one that was chosen; empty: none
+    #[prost(bytes = "bytes", tag = "1")]
+    pub node: ::prost::bytes::Bytes,
+    /// why the connection ends here
+    #[prost(string, tag = "2")]
+    pub problem: ::prost::alloc::string::String,
+    /// asking again may help
+    #[prost(bool, tag = "3")]
+    pub again: bool,
+    /// set if the manager relays: the node's address, for a direct connection
+    #[prost(string, tag = "4")]
+    pub host: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerCall {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub from: ::prost::bytes::Bytes,
+    #[prost(string, tag = "2")]
+    pub image: ::prost::alloc::string::String,
+    /// the caller expects a port for a direct connection
+    #[prost(bool, tag = "3")]
+    pub relayed: bool,
+}
+/// Tasks from before a restore that the restored managers have not named: all of them, each time.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Survivors {
+    #[prost(message, repeated, tag = "1")]
+    pub revisions: ::prost::alloc::vec::Vec<AssignedRevision>,
+    #[prost(message, repeated, tag = "2")]
+    pub tasks: ::prost::alloc::vec::Vec<Survivor>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Survivor {
+    #[prost(message, optional, tag = "1")]
+    pub assignment: ::core::option::Option<TaskAssignment>,
+    #[prost(message, optional, tag = "2")]
+    pub status: ::core::option::Option<TaskStatus>,
+}
+/// Survivors that are to be stopped and removed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Dismiss {
+    #[prost(bytes = "bytes", repeated, tag = "1")]
+    pub tasks: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// Generated client implementations.
 pub mod dispatcher_client {
@@ -4816,6 +5164,28 @@ pub mod dispatcher_client {
                 .insert(GrpcMethod::new("shoal.v1.Dispatcher", "SetGuest"));
             self.inner.unary(req, path, codec).await
         }
+        /// Tells the leader what has become of an image on the calling node.
+        pub async fn report_image(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ImageReport>,
+        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/shoal.v1.Dispatcher/ReportImage",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("shoal.v1.Dispatcher", "ReportImage"));
+            self.inner.unary(req, path, codec).await
+        }
         /// Lines of a log subscription, pushed by a node.
         pub async fn publish_logs(
             &mut self,
@@ -4893,6 +5263,11 @@ pub mod dispatcher_server {
             &self,
             request: tonic::Request<super::Guest>,
         ) -> std::result::Result<tonic::Response<super::Guest>, tonic::Status>;
+        /// Tells the leader what has become of an image on the calling node.
+        async fn report_image(
+            &self,
+            request: tonic::Request<super::ImageReport>,
+        ) -> std::result::Result<tonic::Response<super::Empty>, tonic::Status>;
         /// Lines of a log subscription, pushed by a node.
         async fn publish_logs(
             &self,
@@ -5229,6 +5604,49 @@ pub mod dispatcher_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = SetGuestSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/shoal.v1.Dispatcher/ReportImage" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReportImageSvc<T: Dispatcher>(pub Arc<T>);
+                    impl<T: Dispatcher> tonic::server::UnaryService<super::ImageReport>
+                    for ReportImageSvc<T> {
+                        type Response = super::Empty;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ImageReport>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Dispatcher>::report_image(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReportImageSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

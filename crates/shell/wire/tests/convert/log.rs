@@ -83,6 +83,24 @@ fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
         Change::SetEndpoint { service, endpoint: Some(endpoint) },
         Change::SetEndpoint { service, endpoint: None },
         Change::AttachTasks(vec![(task, given)]),
+        Change::SetImage(Box::new(image())),
+        Change::KeepImage { key: image().key(), keepers: image().keepers },
+        Change::RemoveImage(image().key()),
+        Change::SetVolume(Box::new(volume())),
+        Change::RemoveVolume { name: "data".into(), version: 4 },
+        Change::SetBackupKey(types::Secret("word".into())),
+        Change::SettleNode {
+            id: types::NodeId::MAX,
+            in_use: vec![types::Attachment {
+                network: types::NetworkId::MAX,
+                v4: "10.0.0.3".parse().ok(),
+                v6: None,
+            }],
+        },
+        Change::AdoptTask {
+            task: Box::new((**view().tasks().next().unwrap()).clone()),
+            spec: super::spec::full().task.into(),
+        },
         Change::SetGuest(Box::new(types::Guest {
             id: task,
             node: types::NodeId::MAX,
@@ -251,4 +269,43 @@ fn what_this_version_does_not_know_is_not_skipped() {
     assert!(decode_proposal(&known.encode_to_vec()).is_ok());
     let odd = decode_proposal(&form::Proposal { atoms, ..known }.encode_to_vec());
     assert!(matches!(odd, Err(StoredError::Invalid(_))), "{odd:?}");
+}
+
+pub(super) fn image() -> types::SharedImage {
+    types::SharedImage {
+        name: "docker.io/my/app:latest".into(),
+        id: format!("sha256:{}", "ab".repeat(32)),
+        origin: types::ImageOrigin::Built,
+        architecture: "amd64".into(),
+        node: types::NodeId::MAX,
+        is_current: true,
+        keepers: vec![types::NodeId::MAX, types::NodeId::MIN],
+    }
+}
+
+pub(super) fn volume() -> types::Volume {
+    let (node, at) = (types::NodeId::MAX, base::Timestamp(5));
+    let action = types::VolumeAction::Restore { at: Some(at), name: Some("old".into()) };
+    types::Volume {
+        home: Some(types::NodeId::MIN),
+        holder: Some(node),
+        holder_is_whole: true,
+        phase: types::VolumePhase::Sealing,
+        labels: [("shoal.copies".into(), "1".into())].into(),
+        services: vec![types::ServiceId::MIN],
+        apart: vec![types::ServiceId::MAX],
+        target: Some(node),
+        accepts_loss: true,
+        arrival: Some(types::VolumeArrival {
+            from: node,
+            at,
+            kind: types::ArrivalKind::Failover,
+            copy_of: Some(at),
+            loss: Some(base::Millis(6)),
+        }),
+        job: Some(types::VolumeJob { number: 7, node, action }),
+        outcome: Some(types::JobOutcome { number: 3, result: Err("full".into()) }),
+        backup_done: Some(at),
+        ..types::Volume::new(types::VolumeId::MAX, "data".into(), at)
+    }
 }

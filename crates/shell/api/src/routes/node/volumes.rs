@@ -70,7 +70,7 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     let wanted: VolumeRequest = request.json().await?;
     about(&request, &wanted.name);
     let absent = |message: String| Fault::new(ErrorCode::Unimplemented, message);
-    if wanted.cluster_volume_spec.is_some_and(|spec| !spec.is_null()) {
+    if wanted.cluster_volume_spec.as_ref().is_some_and(|spec| !spec.is_null()) {
         return Err(absent(
             "cluster volumes (CSI) are not supported: use a driver of NFS or the like".into(),
         ));
