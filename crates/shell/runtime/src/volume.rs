@@ -73,6 +73,11 @@ impl VolumeStore {
     pub(crate) fn open(data_dir: &Path) -> Result<Self, RuntimeError> {
         let dir = data_dir.join("volumes");
         fs::create_dir_all(&dir).map_err(io_failed("make the directory of volumes", &dir))?;
+        for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
+            if entry.file_name().to_string_lossy().starts_with(REMOVED) {
+                let _ = fs::remove_dir_all(entry.path());
+            }
+        }
         Ok(Self {
             dir,
             turn: Mutex::new(()),
@@ -196,8 +201,12 @@ impl VolumeStore {
         }
         let is_named = self.find(name).ok().flatten().is_some_and(|volume| !volume.anonymous);
         // First the record: what is left after a crash counts as none.
-        let removed = fs::remove_file(dir.join(RECORD)).and_then(|()| fs::remove_dir_all(&dir));
-        removed.map_err(io_failed("remove the volume", &dir))?;
+        let failed = io_failed("remove the volume", &dir);
+        fs::remove_file(dir.join(RECORD)).map_err(&failed)?;
+        // A failover must not wait while a large folder is deleted. A full disk may refuse this.
+        let aside = self.dir.join(format!("{REMOVED}{}", crate::create::random_name()));
+        let turn = fs::rename(&dir, &aside).is_err().then_some(turn);
+        fs::remove_dir_all(if turn.is_some() { dir } else { aside }).map_err(failed)?;
         drop(turn);
         self.changed.send_if_modified(|()| is_named);
         self.events.tell(|| RuntimeEvent::VolumeRemoved(name.to_owned()));
@@ -278,6 +287,8 @@ fn is_mounted(path: &Path) -> bool {
 
 const FORMAT: u32 = 1;
 const RECORD: &str = "volume.json";
+/// Begins the name of a folder that is being deleted, as that of no volume does.
+const REMOVED: &str = ".removed-";
 const CONTENT: &str = "_data";
 
 #[cfg(test)]
