@@ -124,7 +124,8 @@ pub fn explain(input: Input<'_>, volume: &Volume) -> Vec<String> {
                 format!("began at {at} without the data of {from}, which is kept there")
             }
             (_, None) => {
-                format!("opened at {at} from a copy of unknown age; newer data is kept on {from}")
+                let of = arrival.copy_of.map_or("unknown age".into(), |moment| moment.to_string());
+                format!("opened at {at} from the copy of {of}; newer data is kept on {from}")
             }
             (_, Some((moment, loss))) => format!(
                 "the copy of {moment}. At most {} of writes are lost; if {from} was only cut off, \

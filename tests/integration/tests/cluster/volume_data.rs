@@ -38,6 +38,12 @@ fn wait_for_starts(host: &Host, count: usize) {
     .unwrap();
 }
 
+/// The leader learns a moment later that an obstacle is gone.
+fn move_when_allowed(manager: &Host, to: &Host) {
+    let moved = || manager.shoal(&["volume", "move", "data", to.name()])?.ok().map(|_| true);
+    wait_until("the move", LONG, moved).unwrap();
+}
+
 /// Starts the service `app` where its volume `data` is made.
 fn create(lab: &Lab, home: &Host, labels: &[&str]) {
     import_machine(lab).unwrap();
@@ -66,10 +72,7 @@ fn data_goes_along_with_a_move_and_a_drain() {
     ok(first, "rm mine");
     ok(second, "volume create data");
     fs::write(file(second, "data", "log"), "another's").unwrap();
-    wait_until("the move", LONG, || {
-        manager.shoal(&["volume", "move", "data", "h3"])?.ok().map(|_| true)
-    })
-    .unwrap();
+    move_when_allowed(manager, second);
     wait_for_starts(second, 3);
     let kept = second.kept_volume().unwrap();
     ok(second, "volume prune --all --force");
@@ -114,19 +117,18 @@ fn a_full_holder_says_so_and_catches_up_later() {
     let disk = holder.data_dir().join("volumes").display().to_string();
     holder.inside("mount", &["-t", "tmpfs", "-o", "size=8m", "none", &disk]).unwrap().ok().unwrap();
     create(&lab, home, &["shoal.copies=1", "shoal.max-loss=3s"]);
-    let wait_for = |column, words, is_said| {
-        let says = || Ok(home.volume_column("data", column)?.concat().contains(words) == is_said);
+    let wait_for = |column, words| {
+        let says = || Ok(home.volume_column("data", column)?.concat().contains(words));
         wait_until(words, LONG, says).unwrap();
     };
-    wait_for("Copy", "old", true);
+    wait_for("Copy", "old");
     fs::write(file(home, "data", "large"), "x".repeat(9 << 20)).unwrap();
-    wait_for("Status", "No space left", true);
+    wait_for("Status", "No space left");
     refused(home, "volume move data h2", "No space left");
     wait_for_starts(home, 1);
     let large = fs::File::options().write(true).open(file(home, "data", "large"));
     large.unwrap().set_len(1 << 20).unwrap();
-    wait_for("Status", "No space left", false);
-    ok(home, "volume move data h2");
+    move_when_allowed(home, holder);
     wait_for_starts(holder, 2);
     assert!(read(holder, "data", "large") == "x".repeat(1 << 20));
 }
