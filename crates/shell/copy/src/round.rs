@@ -78,10 +78,13 @@ impl Scanner {
             listing => listing?,
         };
         let before = std::mem::replace(due, self.plan(listing, &changes));
-        if due.once > PAUSE_BYTES && due.once < before.once / 4 * 3 {
-            pass.thaw()?;
-        }
-        let read = self.read_due(&root, &mut |id, offset, bytes| pass.take(id, offset, bytes));
+        let thaw_at = now().0.saturating_add(decide_patience_ms(before, *due));
+        let read = self.read_due(&root, &mut |id, offset, bytes| {
+            if now().0 >= thaw_at {
+                pass.thaw()?;
+            }
+            pass.take(id, offset, bytes)
+        });
         match read.and_then(|is_whole| Ok(pass.thaw()? && is_whole)) {
             // Blocks have been lost on their way, so the caller must not simply go on.
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
@@ -89,6 +92,16 @@ impl Scanner {
             }
             result => result,
         }
+    }
+}
+
+/// The time for which a pass reads while the writers stand still; the rest it reads ahead.
+fn decide_patience_ms(before: Due, due: Due) -> u64 {
+    match due.once {
+        ..=PAUSE_BYTES => u64::MAX,
+        once if once < before.once / 4 * 3 => 0,
+        // Reading ahead does not catch up. A bulk load makes the copy older, not the pause longer.
+        _ => 1_000 + due.always / SLOW_BYTES_PER_MS,
     }
 }
 
@@ -134,7 +147,23 @@ pub(crate) fn now() -> Millis {
 /// More is read ahead while the writers run, as long as that leaves less each time.
 const PAUSE_BYTES: u64 = 8 * 1024 * 1024;
 
+/// Of a disk that has to be read.
+const SLOW_BYTES_PER_MS: u64 = 128 * 1024;
+
 /// Memory for the blocks of one pause.
 const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 const PASSES_MAX: u32 = 16;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bulk_load_is_held_for_a_second_at_most() {
+        let due = |mebibytes: u64| Due { once: mebibytes << 20, always: 0 };
+        assert_eq!(decide_patience_ms(due(900), due(200)), 0);
+        assert_eq!(decide_patience_ms(due(200), due(900)), 1_000);
+        assert_eq!(decide_patience_ms(due(200), due(5)), u64::MAX);
+    }
+}

@@ -185,9 +185,11 @@ impl Duty {
             io::ErrorKind::Unsupported => {
                 (self.slot.status().problem.replace(error.to_string()), 60)
             }
-            // The try has had the containers stand still for ten seconds.
+            // Containers have stood still for ten seconds: by a stall of the host, or each time.
             io::ErrorKind::TimedOut => {
-                (self.slot.status().problem.replace(error.to_string()), 1_000)
+                let mut status = self.slot.status();
+                status.rest_ticks = (3 * status.rest_ticks).clamp(5, 1_000);
+                (status.problem.replace(error.to_string()), status.rest_ticks)
             }
             _ => (self.slot.status().problem.replace(error.to_string()), 5),
         };

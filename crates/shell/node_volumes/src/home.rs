@@ -226,6 +226,7 @@ impl Duty {
         let mut status = self.slot.status();
         (status.copied_at, status.round) = (Some(round.frozen_at), Some(round));
         (status.problem, status.remark) = (None, remark(sender, writers, &round));
+        status.rest_ticks = 0;
         drop(status);
         if volume.phase == VolumePhase::Open {
             sender.scanner.check_some()?;

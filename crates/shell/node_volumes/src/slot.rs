@@ -50,6 +50,8 @@ pub(crate) struct Status {
     pub(crate) copied_at: Option<Millis>,
     pub(crate) home_heard_at: Option<Millis>,
     pub(crate) round: Option<Round>,
+    /// The last wait after a pause that was too long; zero after a whole round.
+    pub(crate) rest_ticks: u32,
     /// The step that a move has reached; it counts while the order asks for it.
     pub(crate) step: Option<ReplicaState>,
     pub(crate) problem: Option<String>,
@@ -82,6 +84,7 @@ impl Slot {
             copied_at: None,
             home_heard_at: None,
             round: None,
+            rest_ticks: 0,
             step: None,
             problem: None,
             remark: None,
