@@ -11,6 +11,7 @@ mod apply_data;
 mod apply_encryption;
 mod apply_network;
 mod apply_service;
+mod apply_survival;
 mod change;
 mod decide;
 mod event;
@@ -25,6 +26,7 @@ mod restore;
 mod room;
 mod snapshot;
 mod verify;
+mod volumes;
 
 pub use apply::{Refusal, Stamp};
 pub use change::{Author, Change, ChangeSet, Proposal};

@@ -37,6 +37,9 @@ mod shared_image;
 mod size;
 mod spec;
 mod task;
+mod volume;
+mod volume_mounts;
+pub mod volume_policy;
 pub mod wishes;
 
 pub use absent::Absent;
@@ -47,7 +50,7 @@ pub use check::{
     check_labels, check_local_network_spec, check_network_spec, check_node_spec, check_udp_ports,
     check_volume_name, from_config,
 };
-pub use cluster::{Cluster, ClusterSpec, Succession};
+pub use cluster::{Cluster, ClusterSpec, Restoration, Succession};
 pub use constraint::{Comparison, Constraint, ConstraintKey, Matchable, Operator};
 pub use container::{
     BindOptions, ContainerSpec, DeviceMapping, DnsConfig, FileReference, Healthcheck, HostOptions,
@@ -65,7 +68,7 @@ pub use encryption::{
 pub use fault::{ErrorCode, Fault};
 pub use generic::GenericResources;
 pub use guest::{Guest, is_servable_name};
-pub use ids::{ClusterId, DataId, NetworkId, NodeId, ServiceId, TaskId};
+pub use ids::{ClusterId, DataId, NetworkId, NodeId, ServiceId, TaskId, VolumeId};
 pub use image_name::ImageName;
 pub use local_network::{LocalNetwork, local_option};
 pub use log_address::{LogAddress, SHIPPING_DRIVERS};
@@ -93,6 +96,11 @@ pub use spec::{
     TaskSpec, UpdateConfig, UpdateOrder,
 };
 pub use task::{Claims, Slot, SlotKey, Tally, Task, TaskState, TaskStatus};
+pub use volume::{
+    ArrivalKind, JobOutcome, LocalVolume, NodeVolumes, ReplicaReport, ReplicaState, Volume,
+    VolumeAction, VolumeArrival, VolumeJob, VolumePhase,
+};
+pub use volume_policy::{BackupKeep, BackupPolicy, VolumePolicy};
 
 /// When an object was made and last changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use types::Right::{Admin, Deploy, Open, View};
 use crate::router::At::{Both, Container, Here, Leader, Node, Read, Write};
 use crate::router::Table;
 use cluster::{check, containers as remote, data_files, explain, logs, nodes, services, settings};
-use cluster::{networks as shared, overview, tasks};
+use cluster::{networks as shared, overview, restore, tasks};
 use node::builds;
 use node::containers::{attach, commands, inspect, list, logs as output};
 use node::{events, images, inside, layers, membership, networks, space, system, volumes};
@@ -25,7 +25,7 @@ pub(crate) use node::{fault, finish};
 
 /// The first row that fits answers.
 pub(crate) fn table() -> Table {
-    of_containers(of_cluster(of_node(Table::default())))
+    of_containers(of_cluster(of_node(of_survival(Table::default()))))
 }
 
 fn of_node(table: Table) -> Table {
@@ -121,6 +121,31 @@ fn of_cluster(table: Table) -> Table {
         .on(POST, "/shoal/configs/{}/compare", Write, Deploy, data_files::configs::compare)
         .on(DELETE, "/configs/{}", Write, Deploy, data_files::configs::remove)
         .on(GET, "/shoal/networks/check", Leader, View, check::paths)
+}
+
+fn of_survival(table: Table) -> Table {
+    table
+        .on(POST, "/shoal/swarm/backup", Write, Admin, restore::backup)
+        .on(POST, "/shoal/swarm/restore", Here, Admin, restore::restore)
+        .on(POST, "/shoal/swarm/rejoin", Here, Admin, restore::rejoin)
+        .on(GET, "/shoal/swarm/unknown", Leader, View, restore::unknown)
+        .on(POST, "/shoal/swarm/unknown/{}/adopt", Write, Deploy, restore::adopt)
+        .on(DELETE, "/shoal/swarm/unknown/{}", Write, Deploy, restore::remove)
+        .on(GET, "/shoal/volumes", Leader, View, cluster::volumes::list)
+        .on(POST, "/shoal/volumes/{}/move", Write, Deploy, cluster::volumes::relocate)
+        .on(POST, "/shoal/volumes/{}/start", Write, Admin, cluster::volumes::start)
+        .on(POST, "/shoal/volumes/{}/use", Write, Admin, cluster::volumes::use_kept)
+        .on(POST, "/shoal/volumes/{}/backup", Write, Deploy, cluster::volumes::backup)
+        .on(POST, "/shoal/volumes/{}/restore", Write, Admin, cluster::volumes::restore)
+        .on(GET, "/shoal/volumes/{}/backups", Leader, View, cluster::volumes::backups)
+        .on(
+            GET,
+            "/shoal/node/backups/{}",
+            crate::router::At::Node,
+            View,
+            cluster::volumes::backups_here,
+        )
+        .on(GET, "/shoal/backup-key", Read, Admin, cluster::volumes::key)
 }
 
 fn of_containers(table: Table) -> Table {

@@ -42,6 +42,7 @@ mod standalone;
 mod streams;
 mod sweep;
 mod traces;
+mod tracker;
 mod transfer;
 mod usage;
 mod view;
@@ -69,6 +70,7 @@ pub use crate::events::{ContainerEvent, RuntimeEvent};
 pub use crate::exec::{ExecConfig, ExecFacts};
 pub use crate::facts::{ContainerFacts, MountFacts, RemoteImage};
 pub use crate::features::HostFeatures;
+pub use crate::image::download::http_client;
 pub use crate::image::push::PushItem;
 pub use crate::image::search::SearchResult;
 pub use crate::processes::Processes;
@@ -78,7 +80,7 @@ pub use crate::standalone::StandaloneConfig;
 pub use crate::streams::{Reader, StreamEvent, Writer};
 pub use crate::transfer::{ImageOffer, OfferedLayer};
 pub use crate::usage::{DiskUsage, InterfaceUsage, Usage};
-pub use crate::volume::Volume;
+pub use crate::volume::{Volume, VolumeMark, VolumeWriters};
 pub use shim::proto::{Attach, HealthReport};
 
 use crate::binary::ShimBinary;
@@ -508,6 +510,10 @@ impl Runtime for ContainerRuntime {
 
     async fn stop(&self, id: &str, grace: base::Millis) -> Result<(), RuntimeError> {
         operate::stop(&self.container(id)?, grace).await
+    }
+
+    async fn lease(&self, id: &str, until: Option<base::Millis>) {
+        self.lease_container(id, until).await;
     }
 
     async fn prolong(&self, id: &str, until: base::Millis) {

@@ -25,7 +25,7 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 30] = [
+pub const TARGETS: [Target; 34] = [
     Target { name: "api_body", run: api_body },
     Target { name: "dockerfile", run: dockerfile },
     Target { name: "compose_file", run: compose_file },
@@ -38,6 +38,9 @@ pub const TARGETS: [Target; 30] = [
     Target { name: "proposal", run: proposal },
     Target { name: "snapshot", run: snapshot },
     Target { name: "shim_frames", run: shim_frames },
+    Target { name: "cluster_file", run: cluster_file },
+    Target { name: "copy_frame", run: copy_frame },
+    Target { name: "backup_documents", run: backup_documents },
     Target { name: "netd_frames", run: netd::fuzzing::frames },
     Target { name: "netd_journal", run: netd::fuzzing::journal },
     Target { name: "netd_question", run: netd_question },
@@ -71,6 +74,7 @@ pub fn target(name: &str) -> Target {
 /// Whatever is read is written so that it reads as the same.
 fn api_body(bytes: &[u8]) {
     if let Ok(spec) = engine::read::<ServiceSpec>(bytes) {
+        drop(spec.check_volumes(types::limits::FORMAT_LEVEL));
         let written = serde_json::to_vec(&spec).expect("a spec is written");
         let read: ServiceSpec = engine::read(&written).expect("what was written is read");
         assert_eq!(serde_json::to_vec(&read).expect("and again"), written);
@@ -197,6 +201,25 @@ fn network_check(bytes: &[u8]) {
     let verdicts = dispatch::judge_paths(&view, &network, &answers);
     let most = nodes.len() * (limits::CHECK_TEXTS_MAX + limits::CHECK_TEXTS_MAX + nodes.len());
     assert!(verdicts.len() <= most);
+}
+
+fn cluster_file(bytes: &[u8]) {
+    drop(store::export::import(bytes.to_vec(), &pki::DataKey::from_bytes([7; 32])));
+}
+
+fn copy_frame(bytes: &[u8]) {
+    if let Ok(copy::frame::Frame::End(state)) = copy::frame::Frame::parse(bytes)
+        && state.tree.check().is_ok()
+    {
+        for path in (0..state.tree.entries.len()).map(|at| state.tree.path(at)) {
+            assert!(path.components().all(|part| matches!(part, std::path::Component::Normal(_))));
+        }
+    }
+}
+
+fn backup_documents(bytes: &[u8]) {
+    let _ = backup::check_directory(bytes);
+    let _ = backup::BucketAccess::parse(&String::from_utf8_lossy(bytes));
 }
 
 fn shim_frames(bytes: &[u8]) {

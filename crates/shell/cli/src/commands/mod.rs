@@ -26,6 +26,7 @@ mod network_key;
 pub(crate) mod node;
 mod pin;
 mod released;
+mod restore;
 pub(crate) mod service;
 mod service_stats;
 mod session;

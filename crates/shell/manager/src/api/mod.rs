@@ -19,7 +19,9 @@ mod node_calls;
 mod nodes;
 mod services;
 mod settings;
+mod survivors;
 pub mod tasks;
+mod volumes;
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -28,11 +28,11 @@ use crate::options::{ATOMS_PER_PROPOSAL_MAX, SUBSCRIPTIONS_MAX, Timing};
 
 /// Sessions with the nodes, and the loop that serves them.
 pub struct Dispatcher<S, C> {
-    store: S,
+    pub(super) store: S,
     pub(super) clock: C,
     timing: Timing,
     inbox: mpsc::Receiver<Message>,
-    handle: DispatcherHandle,
+    pub(super) handle: DispatcherHandle,
     changes: Cursor,
     leading: bool,
     /// The state after the last batch of changes.
@@ -52,6 +52,7 @@ pub struct Dispatcher<S, C> {
     pub(super) silence: Silence,
     pub(super) questions: Questions,
     pub(super) said: NodeReport,
+    pub(super) volumes: super::volumes::Volumes,
     /// Keepers of images may have to change.
     images_are_due: bool,
     /// When what was gathered is sent and stored.
@@ -93,6 +94,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             questions: Questions::new(),
             said,
             images_are_due: false,
+            volumes: super::volumes::Volumes::default(),
             flush_at: None,
         };
         (dispatcher, handle)
@@ -129,7 +131,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let deadline = self.liveness.next_deadline();
         let silence = self.silence.next_deadline();
         let departure = self.networks.departures.next_deadline();
-        [self.flush_at, deadline, silence, departure]
+        [self.flush_at, self.volumes.next_look, deadline, silence, departure]
             .into_iter()
             .flatten()
             .min()
@@ -150,6 +152,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.silence = Silence::default();
         self.questions.clear();
         self.said.clear();
+        self.reset_volumes(leads);
+        self.handle.survivors.send_modify(BTreeMap::clear);
         if leads {
             self.rebuild_network_map();
             let now = self.clock.monotonic();
@@ -159,7 +163,12 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                     self.silence.presume(node.id);
                 } else {
                     self.silence.watch(node.id, now);
-                    self.liveness.watch(node.id, now, grace);
+                    let is_awaited = self.view.awaited().contains(&node.id);
+                    self.liveness.watch(
+                        node.id,
+                        now,
+                        if is_awaited { grace.max(types::limits::REJOIN_GRACE) } else { grace },
+                    );
                 }
             }
             self.judge_silence();
@@ -183,6 +192,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.sessions.remove(&node);
         self.drop_questions(node);
         self.said.forget(node);
+        self.outdate_volumes(node);
         self.clocks.forget(node);
     }
 
@@ -204,6 +214,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             }
             Message::Unsubscribe { id } => self.unsubscribe(id),
             Message::Check(question) => self.ask(question),
+            Message::Dismiss(node, task) => self.dismiss(node, task),
             Message::Call { call, node, told } => {
                 let _ = told.send(self.call(call, node));
             }
@@ -227,13 +238,21 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.next_session += 1;
         self.clocks.forget(node);
         self.drop_questions(node);
+        self.outdate_volumes(node);
         self.sessions.insert(node, Session::new(number, address, link.tx));
         self.readers.spawn(read_session(node, number, link.rx, self.handle.clone()));
     }
 
     fn hear(&mut self, node: NodeId, message: NodeMessage) {
+        if let Some(In::Hello(hello)) = &message.message
+            && self.follows_others(node, hello)
+        {
+            return self.end_session(node);
+        }
         self.liveness.heard(node, self.clock.monotonic(), grace(&self.view));
         self.not_silent(node);
+        let now = self.clock.monotonic();
+        self.handle.volumes.send_modify(|facts| _ = facts.heard.insert(node, now));
         match message.message {
             Some(In::Hello(hello)) => self.greet(node, hello),
             Some(In::Heartbeat(beat)) => self.take_heartbeat(node, beat),
@@ -241,6 +260,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             Some(In::Description(description)) => self.describe(node, description.into()),
             Some(In::Programmed(done)) => self.programmed(node, done),
             Some(In::Checked(checked)) => self.take_check(node, checked),
+            Some(In::Volumes(report)) => self.take_volumes(node, report),
+            Some(In::Survivors(survivors)) => self.take_survivors(node, survivors),
             None => tracing::debug!(node.id = %node, "message of an unknown kind passed over"),
         }
     }
@@ -249,7 +270,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         tracing::info!(node.id = %node, "node connected");
         let heartbeat_ms = self.view.cluster().map_or(0, |c| c.spec.heartbeat().0);
         let protocol = wire::PROTOCOL;
-        self.send(node, Out::Welcome(v1::Welcome { protocol, heartbeat_ms }));
+        let (epoch, incarnation) = self.lineage();
+        self.send(node, Out::Welcome(v1::Welcome { protocol, heartbeat_ms, epoch, incarnation }));
         if let Some(description) = hello.description {
             self.describe(node, description.into());
         }
@@ -307,6 +329,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             Batch::Resync | Batch::Closed => {
                 self.look_afresh();
                 self.rebuild_network_map();
+                self.look_at_volumes_soon();
                 self.dirty.extend(self.sessions.keys());
             }
         }
@@ -317,6 +340,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 
     fn mark_event(&mut self, event: &Event) {
+        self.mark_volumes(event);
         if matches!(event, Event::Images | Event::Node(_) | Event::Service(_))
             && self.view.images().next().is_some()
         {
@@ -338,6 +362,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                     self.end_session(*id);
                     self.liveness.forget(*id);
                     self.silence.forget(*id);
+                    self.flush_soon();
                     return;
                 };
                 match node.role {
@@ -359,7 +384,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             }
             // Few change, and a node that does not have it is told nothing.
             Event::Data(_) | Event::Images => self.dirty.extend(self.sessions.keys()),
-            Event::Service(_) | Event::Network(_) | Event::Guest(_) => {}
+            Event::Service(_) | Event::Network(_) | Event::Guest(_) | Event::Volume(_) => {}
         }
     }
 
@@ -372,7 +397,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
         self.expire_silence(now);
         let overdue = self.networks.departures.next_deadline().is_some_and(|at| at <= now);
-        if overdue || self.flush_at.is_some_and(|at| at <= now) {
+        if overdue || self.volumes.is_due(now) || self.flush_at.is_some_and(|at| at <= now) {
             self.flush_at = None;
             self.tell();
             let view = self.store.snapshot();
@@ -402,7 +427,10 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
         let proposal = Proposal::new(self.clock.now(), atoms);
         match self.store.propose(proposal).await {
-            Ok(Applied { .. }) => self.settle_inventories(),
+            Ok(Applied { .. }) => {
+                self.volumes.undecided.clear();
+                self.settle_inventories();
+            }
             // Leadership may be back before the loop looks: that is a loss all the same, and the
             // nodes repeat what was dropped here only in new sessions.
             Err(ProposeError::NotLeader { leader }) => self.set_leading(false, leader),
@@ -451,6 +479,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let reports = self.gathered.take_reports();
         self.measure(view, reports.as_ref());
         atoms.extend(reports);
+        self.settle_survivors(view, &mut atoms);
+        atoms.extend(self.decide_volumes(view));
         if std::mem::take(&mut self.images_are_due) {
             // Their events bring the rest.
             let changes = dispatch::decide_images(view).into_iter().take(ATOMS_PER_PROPOSAL_MAX);

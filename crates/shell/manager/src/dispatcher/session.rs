@@ -33,6 +33,9 @@ pub(crate) struct Session {
     /// It opens connections when it is asked to.
     pub answers_calls: bool,
     pub inventory: Inventory,
+    /// It has reported survivors of a restore, which is not stored yet.
+    pub is_unsettled: bool,
+    pub sent_volumes: Option<wire::v1::VolumeOrders>,
     /// Faults that the node reports about itself; `None` before its first heartbeat.
     pub conditions: Option<Vec<Condition>>,
     /// Bad paths to other nodes that the node reports.
@@ -60,6 +63,8 @@ impl Session {
             greeted: false,
             answers_calls: false,
             inventory: Inventory::Awaited,
+            is_unsettled: false,
+            sent_volumes: None,
             conditions: None,
             bad_paths: Vec::new(),
             programmed: 0,
