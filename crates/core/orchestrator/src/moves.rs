@@ -103,7 +103,11 @@ pub(crate) fn decide_balance(turn: &mut Turn<'_>, kept: &KeptSlots<'_>) {
         // Its volume moves for the balance, and takes the task along.
         let follows =
             slot.current().is_some_and(|task| turn.view.volumes_of(task).next().is_some());
-        if follows || !pace.replace(turn, slot) {
+        if follows {
+            crowds.entry(node).or_default().push(slot);
+            break;
+        }
+        if !pace.replace(turn, slot) {
             break;
         }
         left -= 1;

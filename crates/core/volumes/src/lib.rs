@@ -12,8 +12,6 @@ mod group;
 mod holders;
 mod jobs;
 mod moves;
-#[cfg(test)]
-mod tests;
 mod words;
 
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! A model of the keepers of volumes: folders, copies, and the messages between home and holder.
 //!
-//! Owns: data as the true time of its last write, and the invariants about data.
+//! Owns: data as the time for which it was written, and the invariants about data.
 //! Does not know: who decides; the holder's word is the daemon's own.
 //! Invariant: a daemon that starts has forgotten all but its disk.
 
@@ -22,7 +22,7 @@ const SECOND: u64 = 1_000;
 #[derive(Default)]
 pub(crate) struct Disks {
     nodes: BTreeMap<NodeId, Keeper>,
-    /// The last write of each generation, wherever its folder is by now.
+    /// The data of each generation, wherever its folder is by now.
     written: BTreeMap<(VolumeId, u64), Millis>,
     pub openings: (u64, u64),
 }
@@ -78,8 +78,8 @@ impl Disks {
         self.nodes.insert(node, Keeper { ends, clock, parts, reported: Millis::ZERO });
     }
 
-    /// A container on the node writes to the volume.
-    pub(crate) fn write(&mut self, node: NodeId, id: VolumeId, now: Millis) -> Result<(), String> {
+    /// A container on the node has written to the volume for so long.
+    pub(crate) fn write(&mut self, node: NodeId, id: VolumeId, span: Millis) -> Result<(), String> {
         let folder =
             self.nodes.get_mut(&node).and_then(|keeper| keeper.parts.get_mut(&id)?.folder.as_mut());
         let folder = folder.ok_or_else(|| format!("a task runs on {node} without its volume"))?;
@@ -90,8 +90,8 @@ impl Disks {
                 folder.generation
             ));
         }
-        folder.written = now;
-        self.written.insert((id, folder.generation), now);
+        folder.written.0 += span.0;
+        self.written.insert((id, folder.generation), folder.written);
         Ok(())
     }
 
@@ -167,7 +167,7 @@ impl Part {
         &mut self.memory.word.get_or_insert((generation, Word::new(own))).1
     }
 
-    /// Returns the last write in the folder, once it is open.
+    /// Returns the data of the folder, once it is open.
     fn open(&mut self, volume: &Volume, own: Millis) -> Result<Option<Millis>, String> {
         let written = match volume.arrival.map(|arrival| arrival.kind) {
             None => Millis::ZERO,

@@ -54,5 +54,6 @@ mod storm;
 mod tls;
 mod unknown_image;
 mod volume_data;
+mod volume_places;
 mod waits;
 mod worker_cut_off;

@@ -7,7 +7,7 @@ use crate::shared_images::run;
 const SERVICES: &str = "service ls --format {{.ID}}/{{.Name}}/{{.Replicas}}/{{.Image}}/{{.Ports}}";
 
 /// A manager without tasks and a worker; the other hosts are in no cluster.
-fn cluster(hosts: usize) -> Lab {
+pub(crate) fn cluster(hosts: usize) -> Lab {
     let lab = booted(hosts).unwrap();
     let first = lab.host(1);
     run(first, &format!("swarm init --availability drain --advertise-addr {}", first.address()));
@@ -16,11 +16,11 @@ fn cluster(hosts: usize) -> Lab {
     lab
 }
 
-fn backup(lab: &Lab, host: &Host) {
+pub(crate) fn backup(lab: &Lab, host: &Host) {
     run(host, &format!("swarm backup --key-file {0}/key {0}/file", lab.folder().display()));
 }
 
-fn restore(lab: &Lab, host: &Host) -> Answer {
+pub(crate) fn restore(lab: &Lab, host: &Host) -> Answer {
     let line = format!(
         "swarm restore --availability drain --advertise-addr {1} --key-file {0}/key {0}/file",
         lab.folder().display(),

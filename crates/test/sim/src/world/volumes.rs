@@ -8,7 +8,7 @@ use types::{Mount, VolumeOptions, VolumePhase};
 use super::*;
 use crate::disks::Message;
 
-const STEP: Duration = Duration::from_millis(100);
+const STEP: Millis = Millis(100);
 
 /// The lines between keepers, which fail apart from those to the managers.
 #[derive(Default)]
@@ -63,7 +63,7 @@ impl World {
 
     async fn pass(&mut self, lines: &mut Lines, steps: u64) -> Result<(), String> {
         for _ in 0..steps {
-            sleep(STEP).await;
+            sleep(STEP.as_duration()).await;
             let now = self.clock.monotonic();
             let faults = self
                 .hosts
@@ -82,7 +82,7 @@ impl World {
                 return Err(format!("two writers at {now:?}: {writers:?}"));
             }
             for volume in self.group.committed().volumes() {
-                writers.iter().try_for_each(|node| self.disks.write(*node, volume.id, now))?;
+                writers.iter().try_for_each(|node| self.disks.write(*node, volume.id, STEP))?;
             }
             self.step_keepers(lines, now)?;
         }

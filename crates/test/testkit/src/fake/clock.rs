@@ -52,7 +52,7 @@ pub struct SimClock {
     begun: Instant,
     /// Milliseconds that the wall clock is ahead of true time.
     skew: Arc<AtomicI64>,
-    /// Milliseconds that it counts in a true second.
+    /// Milliseconds that its monotonic time counts in a true second.
     rate: u64,
     gate: Gate,
 }
@@ -85,7 +85,7 @@ impl SimClock {
 
 impl Clock for SimClock {
     fn now(&self) -> Timestamp {
-        let true_now = START + self.monotonic();
+        let true_now = START + Millis::from_duration(self.begun.elapsed());
         Timestamp(true_now.0.saturating_add_signed(self.skew.load(Ordering::Relaxed)))
     }
 

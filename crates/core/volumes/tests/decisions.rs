@@ -1,15 +1,16 @@
 //! First homes, refusals and the conditions of a failover. Whole runs are the simulation's.
 
+#![allow(clippy::unwrap_used)] // helpers of tests, outside a test function
 use std::sync::Arc;
 
-use state::Stamp;
+use base::{Millis, Timestamp};
+use state::{Author, Change, Snapshot, Stamp};
 use testkit::{apply, fixture, node_id, service_id};
 use types::{
     ArrivalKind, LocalVolume, Mount, NodeState, NodeStatus, ReplicaReport, ReplicaState,
-    ServiceSpec, VolumeAction, VolumeOptions,
+    ServiceSpec, Volume, VolumeAction, VolumeOptions,
 };
-
-use super::*;
+use volumes::{Facts, Input, Memory, NodeReport, concerns, decide, status};
 
 struct Scene {
     view: Snapshot,
