@@ -33,6 +33,8 @@ pub const KEEP_FINISHED_FOR: &str = "shoal.keep-finished-for";
 pub const ISOLATION_STOP: &str = "shoal.isolation-stop";
 /// Of a node: when its drain ends, whether there are replacements or not.
 pub const DRAIN_DEADLINE: &str = "shoal.drain-deadline";
+/// Of a node, `true`: it builds images for the managers.
+pub const BUILDER: &str = "shoal.builder";
 
 /// Condition that another service must meet before a dependent one starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -196,6 +198,10 @@ impl NodeSpec {
     }
 
     pub(crate) fn check_wishes(&self) -> Result<(), Fault> {
+        if let Some(value) = self.labels.get(BUILDER).filter(|value| value.parse::<bool>().is_err())
+        {
+            return Err(Fault::invalid(BUILDER, format!("`{value}`: write true or false")));
+        }
         check_duration(&self.labels, DRAIN_DEADLINE)
     }
 }

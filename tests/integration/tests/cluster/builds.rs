@@ -32,6 +32,8 @@ fn a_node_takes_the_cache_of_another_until_it_is_pruned() {
 fn a_labelled_node_builds_for_every_manager() {
     let lab = joined(2, 1).unwrap();
     let has_built = |number| run(lab.host(number), "builder du").contains("RUN");
+    let wrong = lab.host(1).shoal(&["node", "update", "--label-add", "shoal.builder=yes", "h3"]);
+    assert!(wrong.unwrap().failure().unwrap().contains("write true or false"));
     run(lab.host(1), "node update --label-add shoal.builder=true h3");
     for manager in [lab.host(1), lab.host(2)] {
         let id = build(manager, &format!("echo {} >out", manager.name())).unwrap();

@@ -12,6 +12,7 @@ use futures::{FutureExt, StreamExt};
 use http::{Request, Uri};
 use manager::Turn;
 use membership::Standing;
+use types::wishes::BUILDER;
 use types::{Caller, ErrorCode, Fault, Node};
 
 use crate::caller::caller_of;
@@ -26,7 +27,7 @@ pub(super) fn for_request(server: Server, request: &ApiRequest) -> Placement {
     Arc::new(move || {
         let placed = place(server.clone(), caller.clone());
         let failed = |error| {
-            Failure::new(error).during(&format!("no node with the label {LABEL} takes the build"))
+            Failure::new(error).during(&format!("no node with the label {BUILDER} takes the build"))
         };
         async move {
             Ok(placed.await.map_err(failed)?.map(|(name, stream)| (name, Box::new(stream) as _)))
@@ -76,7 +77,7 @@ async fn body_of(answer: http::Response<Body>) -> anyhow::Result<bytes::Bytes> {
 }
 
 fn builds_for(node: &Node, asked: &Node) -> bool {
-    node.spec.labels.get(LABEL).is_some_and(|value| value == "true")
+    node.spec.labels.get(BUILDER).is_some_and(|value| value == "true")
         && node.takes_tasks()
         && node.description.platform == asked.description.platform
 }
@@ -122,7 +123,6 @@ pub(crate) async fn serve(server: Server, request: ApiRequest) -> Answer {
     super::upgrade(request, |stream| protocol.serve(Box::new(stream), None).boxed())
 }
 
-const LABEL: &str = "shoal.builder";
 const NODE_PATH: &str = "/shoal/node/builder";
 /// Half of a node's cores.
 const LOAD_STEP: f64 = 0.5;
