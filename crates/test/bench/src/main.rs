@@ -99,11 +99,15 @@ fn main() -> Result<()> {
     if let Some(unknown) = args.names.iter().find(|name| !BENCHMARKS.contains(&name.as_str())) {
         bail!("`{unknown}` is not a benchmark: {}", BENCHMARKS.join(", "));
     }
-    let wanted = |name: &str| args.names.is_empty() || args.names.iter().any(|n| n == name);
     let runtime = tokio::runtime::Runtime::new().context("cannot start the runtime")?;
     if let Some([image, folder]) = args.pull.as_deref() {
         return runtime.block_on(pull::pull(image, Path::new(folder)));
     }
+    measure(&args, &runtime)
+}
+
+fn measure(args: &Args, runtime: &tokio::runtime::Runtime) -> Result<()> {
+    let wanted = |name: &str| args.names.is_empty() || args.names.iter().any(|n| n == name);
     print_head();
     if wanted("scheduler") {
         show(measure_scheduler(args.rounds)?)?;
@@ -115,7 +119,7 @@ fn main() -> Result<()> {
         show(pull::measure(args.rounds)?)?;
     }
     if wanted("raft") {
-        show(runtime.block_on(measure_raft(&args))?)?;
+        show(runtime.block_on(measure_raft(args))?)?;
     }
     if wanted("failover") {
         show([runtime.block_on(measure_failover(args.trials))?])?;
