@@ -40,6 +40,7 @@ fn content_v1() -> (Vec<(TaskId, StoredTask)>, StoredNode) {
             desired: TaskState::Running as i32,
             network: None,
             claims: Default::default(),
+            volumes: Vec::new(),
         };
         let revision = v1::AssignedRevision {
             service: bytes(7),
@@ -62,6 +63,7 @@ fn content_v1() -> (Vec<(TaskId, StoredTask)>, StoredNode) {
         index: 41,
         managers: vec!["192.0.2.1:2377".into(), "192.0.2.2:2377".into()],
         name: "worker-1".into(),
+        ..StoredNode::default()
     };
     (vec![task(100, 1, Some(&status)), task(101, 0, None)], node)
 }
