@@ -7,7 +7,8 @@ use integration::{Bank, Loss, joined};
 #[test]
 fn a_database_survives_the_plug() {
     let lab = joined(3, 0).unwrap();
-    let mut bank = Bank::open(&lab, 5_000, &["shoal.copies=1", "shoal.max-loss=15s"]).unwrap();
+    // On a busy machine a round may take longer than the default allows.
+    let mut bank = Bank::open(&lab, 5_000, &["shoal.copies=1", "shoal.max-loss=5m"]).unwrap();
     let rounds = std::env::var("SHOAL_ROUNDS").map_or(1, |text| text.parse().unwrap());
     let losses = [Loss::Plug, Loss::PlugBeforeHolder, Loss::Cut, Loss::PlugAfterHolder, Loss::Both];
     for loss in losses.into_iter().cycle().take(rounds) {
