@@ -238,6 +238,7 @@ impl TestManager {
         std::fs::create_dir(dir.certificates()).unwrap();
         let address = free_address();
         let part = ManagerPart::start(Parts {
+            peer_answerer: Arc::new(|_, _| Box::pin(async {})),
             data_dir: folder.path().to_owned(),
             raft_dir: dir.raft(),
             keys: dir.keys(),
