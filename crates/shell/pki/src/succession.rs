@@ -54,7 +54,7 @@ mod tests {
     fn is_believed(chain: &str, roots: &str) -> bool {
         let (chain, roots) = (ca::certificates(chain).unwrap(), ca::certificates(roots).unwrap());
         let trust = Trust::new(&roots).unwrap();
-        trust.check_server(&chain[0], &chain[1..], UnixTime::now()).is_ok()
+        trust.check_server(&chain[0], &chain[1..], Role::Manager, UnixTime::now()).is_ok()
     }
 
     #[test]
