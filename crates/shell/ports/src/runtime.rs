@@ -13,10 +13,9 @@ use std::sync::Arc;
 
 use base::{Millis, Timestamp};
 use base64::Engine as _;
-use base64::engine::general_purpose::{URL_SAFE, URL_SAFE_NO_PAD};
+use base64::engine::general_purpose::{STANDARD, URL_SAFE, URL_SAFE_NO_PAD};
 use futures::Stream;
 pub use lifecycle::Health;
-use serde::Deserialize;
 use types::{ContainerSpec, DataContent, Labels, LogDriver, TaskResources};
 
 /// Everything needed to create one container. Names, units and defaults are docker's.
@@ -153,30 +152,27 @@ pub enum RegistryAuth {
     RegistryToken(String),
 }
 
-/// A login in the JSON of docker's clients.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Login {
-    username: String,
-    password: String,
-    identitytoken: String,
-    registrytoken: String,
-}
-
 impl RegistryAuth {
-    /// Reads the credentials that docker's clients send along, in base64 with the letters of URLs.
+    /// Reads the credentials that docker's clients send along, in base64.
     /// Unreadable ones count as none, as docker's do.
     #[must_use]
     pub fn read(header: &[u8]) -> Option<Self> {
-        let bytes = URL_SAFE.decode(header).or_else(|_| URL_SAFE_NO_PAD.decode(header)).ok()?;
+        let bytes = [URL_SAFE, URL_SAFE_NO_PAD, STANDARD]
+            .iter()
+            .find_map(|form| form.decode(header).ok())?;
         Self::of_json(&bytes)
     }
 
-    /// The same before it is encoded.
+    /// The same before it is encoded. docker-py writes names in any case, and bollard sends nulls.
     #[must_use]
     pub fn of_json(json: &[u8]) -> Option<Self> {
-        let Login { username, password, identitytoken, registrytoken } =
-            serde_json::from_slice(json).ok()?;
+        let login: serde_json::Map<_, _> = serde_json::from_slice(json).ok()?;
+        let field = |name| {
+            let mut named = login.iter().filter(|(key, _)| key.eq_ignore_ascii_case(name));
+            named.find_map(|(_, value)| value.as_str()).unwrap_or_default().to_owned()
+        };
+        let [username, password, identitytoken, registrytoken] =
+            ["username", "password", "identitytoken", "registrytoken"].map(field);
         match () {
             () if !registrytoken.is_empty() => Some(Self::RegistryToken(registrytoken)),
             () if !identitytoken.is_empty() => Some(Self::IdentityToken(identitytoken)),
@@ -345,4 +341,18 @@ pub trait Runtime: Send + Sync + 'static {
 pub enum PullItem {
     Progress(ImageProgress),
     Done(ImageRecord),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn logins_are_read_as_each_client_writes_them() {
+        let json = r#"{"Username":"a","PASSWORD":"??????","identitytoken":null}"#;
+        let login = RegistryAuth::Password { username: "a".into(), password: "??????".into() };
+        for form in [URL_SAFE, URL_SAFE_NO_PAD, STANDARD] {
+            assert_eq!(RegistryAuth::read(form.encode(json).as_bytes()), Some(login.clone()));
+        }
+    }
 }
