@@ -24,6 +24,18 @@ pub struct Leftovers {
 }
 
 impl Leftovers {
+    /// The measure for later: taken when no layer is on its way, as that of a spare copy may be.
+    ///
+    /// # Errors
+    /// When the host does not come to rest.
+    pub fn at_rest(host: &Host) -> Result<Self> {
+        let layers = host.data_dir().join("layers");
+        crate::wait_for("no layer to be on its way", crate::LONG, || {
+            let now = Self::of(host)?;
+            Ok(now.layers.iter().all(|path| path.starts_with(&layers)).then_some(now))
+        })
+    }
+
     /// Collects the processes, mounts, links and layers that are on the host now.
     ///
     /// # Errors

@@ -64,7 +64,8 @@ fn a_container_outlives_the_daemon_and_the_cluster() {
     assert!(try_docker(host, &format!("rm -f {task}")).failure().unwrap().contains("its service"));
     let format = "--format {{.Type}}:{{.Action}} --filter event=start --filter event=create";
     let kinds = "--filter type=container --filter type=service";
-    let events = docker(host, &format!("events --since 1h --until 0s {kinds} {format}"));
+    // Docker's client cuts the time to whole seconds, so "now" may lie before the last event.
+    let events = docker(host, &format!("events --since 1h --until=-1s {kinds} {format}"));
     let life = "container:create\ncontainer:start";
     assert_eq!(events, format!("{life}\nservice:create\n{life}"));
     host.kill().unwrap();
@@ -155,7 +156,7 @@ fn a_daemon_killed_in_a_storm_of_commands_loses_and_doubles_nothing() {
     let lab = lab();
     let host = lab.host(1);
     run(host, "--name stays", SERVER);
-    let (pid, before) = (field(host, "stays", ".State.Pid"), Leftovers::of(host).unwrap());
+    let (pid, before) = (field(host, "stays", ".State.Pid"), Leftovers::at_rest(host).unwrap());
     let begun = std::time::Instant::now();
     assert_eq!(live(host), 6);
     let (length, mut random) = (begun.elapsed().as_millis() as u64, 3);

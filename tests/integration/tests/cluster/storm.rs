@@ -47,7 +47,7 @@ fn a_daemon_that_is_killed_in_a_storm_leaves_nothing_behind_and_nothing_doubled(
     let rounds = std::env::var("SHOAL_ROUNDS").ok().and_then(|text| text.parse().ok());
     let lab = joined(1, 1).unwrap();
     let (manager, worker) = (lab.host(1), lab.host(2));
-    let before = Leftovers::of(worker).unwrap();
+    let before = Leftovers::at_rest(worker).unwrap();
     let _registry = with_large_image(&lab);
     create(manager, "grows", "3");
     create(manager, "stays", "2");
@@ -82,7 +82,7 @@ fn a_daemon_that_is_killed_in_a_storm_leaves_nothing_behind_and_nothing_doubled(
     manager.shoal(&["service", "rm", "grows", "stays"]).unwrap().ok().unwrap();
     wait_until("nothing to be left", LONG, || {
         let now = Leftovers::of(worker)?;
-        anyhow::ensure!(now == before, "{now:#?}");
+        anyhow::ensure!(now == before, "{now:#?}, before: {before:#?}");
         Ok(containers(worker)?.is_empty())
     })
     .unwrap();
