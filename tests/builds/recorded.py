@@ -55,9 +55,10 @@ def main() -> int:
     failed = 0
     with ThreadPoolExecutor(4) as pool:
         for case, found in zip(cases, pool.map(differences, cases)):
-            allowed = exceptions.get(case)
-            if allowed:
-                found = [line for line in found if not re.search(allowed, line)] if found else ["needs no exception"]
+            if case in exceptions and not found:
+                found = ["needs no exception"]
+            elif allowed := exceptions.get(case) or exceptions.get(case + "?"):
+                found = [line for line in found if not re.search(allowed, line)]
             if found:
                 failed += 1
                 print(case, *found, sep="\n  ", flush=True)
