@@ -102,7 +102,7 @@ impl Instruction {
         Ok(Self { command: command.map_err(wrong)?, keyword, line })
     }
 
-    /// Instructions outside a Dockerfile: ONBUILD triggers and `--change`.
+    /// Instructions outside a Dockerfile: ONBUILD triggers.
     pub(crate) fn parse_all(text: &str) -> Result<Vec<Self>, Error> {
         let lines = lines::split(text, &Directives::default())?;
         lines.into_iter().map(|line| Self::parse(line, '\\')).collect()

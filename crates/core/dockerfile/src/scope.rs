@@ -11,8 +11,12 @@ use serde_json::{Map, Value, json};
 use crate::check::Rule;
 use crate::expand::{Style, Variables};
 use crate::instruction::{Command, Instruction};
-use crate::lines::first_word;
+use crate::lines::{self, Directives, first_word};
 use crate::setting::{CommandLine, EMPTY_VOLUME, Healthcheck, Pairs, Setting};
+
+/// The instructions that `--change` takes.
+const CHANGES: &str =
+    "CMD ENTRYPOINT ENV EXPOSE HEALTHCHECK LABEL ONBUILD STOPSIGNAL USER VOLUME WORKDIR";
 
 #[derive(Clone, Debug)]
 pub(crate) struct Scope {
@@ -34,15 +38,16 @@ pub(crate) struct Scope {
 /// One is malformed, or would need a build.
 pub fn apply_changes(config: &mut Map<String, Value>, changes: &[String]) -> Result<(), String> {
     let mut scope = Scope::new(config.clone(), '\\');
-    for one in Instruction::parse_all(&changes.join("\n")).map_err(|error| error.message)? {
-        match &one.command {
-            Command::Setting(setting) if one.keyword != "SHELL" => scope.apply(setting)?,
-            _ => {
-                return Err(format!(
-                    "{} is not a valid change command",
-                    first_word(&one.line.text).0
-                ));
-            }
+    let lines = lines::split(&changes.join("\n"), &Directives::default());
+    for line in lines.map_err(|error| error.message)? {
+        let word = first_word(&line.text).0;
+        let refusal = format!("{word} is not a valid change command");
+        if !CHANGES.split(' ').any(|keyword| keyword.eq_ignore_ascii_case(word)) {
+            return Err(refusal);
+        }
+        match Instruction::parse(line, '\\').map_err(|error| error.message)?.command {
+            Command::Setting(setting) => scope.apply(&setting)?,
+            _ => return Err(refusal),
         };
     }
     *config = scope.config;

@@ -34,7 +34,10 @@ fn instructions_set_their_fields() {
 
 #[test]
 fn wrong_instructions_are_refused() {
-    assert_eq!(changed("RUN true").unwrap_err(), "RUN is not a valid change command");
+    for word in ["RUN", "NOSUCH", "COPY", "SHELL"] {
+        let refusal = format!("{word} is not a valid change command");
+        assert_eq!(changed(&format!("{word} true")).unwrap_err(), refusal);
+    }
     let (deep, doubling) = (format!("USER {}", "${A-".repeat(9999)), "ENV A=$A$A\n".repeat(99));
     for text in [
         "ENV A",
