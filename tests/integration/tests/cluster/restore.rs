@@ -29,6 +29,13 @@ pub(crate) fn restore(lab: &Lab, host: &Host) -> Answer {
     host.shoal(&line.split(' ').collect::<Vec<_>>()).unwrap()
 }
 
+/// Writes a text file again as PowerShell does: UTF-16 with a BOM, and CRLF.
+pub(crate) fn save_as_windows(path: &std::path::Path) {
+    let text = format!("\u{feff}{}", std::fs::read_to_string(path).unwrap().replace('\n', "\r\n"));
+    let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(path, bytes).unwrap();
+}
+
 fn wait_for_services(host: &Host, wanted: &str) {
     wait_until("the services of before", SHORT, || {
         let listed = run(host, SERVICES);
@@ -46,6 +53,7 @@ fn nodes_come_back_by_themselves_and_nothing_newer_than_the_file_ends() {
     run(manager, &format!("service create -q --name web --secret word -p 8080:80 {IMAGE}"));
     run(manager, &format!("service create -q --name changed {IMAGE}"));
     backup(&lab, manager);
+    save_as_windows(&lab.folder().join("key"));
     newer.join(manager, "worker").unwrap();
     run(manager, "service update -q --env-add AFTER=file changed");
     run(manager, "service scale web=3");

@@ -58,9 +58,11 @@ pub(super) async fn run(daemon: &mut Daemon, args: Login) -> Result<(), CliError
 
 /// Without the end of the line that a file or `echo` has.
 fn from_stdin() -> Result<String, CliError> {
-    let mut password = String::new();
-    let read = io::stdin().take(PASSWORD_BYTES_MAX).read_to_string(&mut password);
+    let mut bytes = Vec::new();
+    let read = io::stdin().take(PASSWORD_BYTES_MAX).read_to_end(&mut bytes);
     read.map_err(|error| CliError::failed(format!("cannot read the password: {error}")))?;
+    let password = base::decode_text(&bytes)
+        .map_err(|why| CliError::failed(format!("standard input {why}")))?;
     Ok(password.trim_end_matches(['\r', '\n']).to_owned())
 }
 

@@ -17,6 +17,7 @@ use super::{print, print_line};
 use crate::client::{Daemon, piece, query, read, request};
 use crate::error::CliError;
 use crate::output::table::align;
+use crate::spec::environment::read_text;
 
 const UNKNOWN: &str = "/shoal/swarm/unknown";
 /// Nodes that know the address try it again within this time.
@@ -62,12 +63,11 @@ pub(super) async fn backup(daemon: &mut Daemon, args: &Backup) -> Result<(), Cli
     }
     let known = args.key_file.as_deref().filter(|path| path.exists());
     let key = match known {
-        Some(path) => load(path)?,
+        Some(path) => read_text("--key-file", path)?,
         None => pki::UnlockKey::generate()
             .ok_or_else(|| CliError::failed("no key could be drawn"))?
             .text()
-            .as_bytes()
-            .to_vec(),
+            .to_string(),
     };
     let mut body = send(daemon, "/shoal/swarm/backup", &key, Body::default()).await?.into_body();
     let mut file = Vec::new();
@@ -76,10 +76,9 @@ pub(super) async fn backup(daemon: &mut Daemon, args: &Backup) -> Result<(), Cli
     }
     match &args.key_file {
         Some(_) if known.is_some() => {}
-        Some(path) => save(path, &[&key[..], b"\n"].concat())?,
+        Some(path) => save(path, format!("{key}\n").as_bytes())?,
         None => print_line(format!(
-            "Keep this key apart from the file. It is shown only now:\n\n    {}\n",
-            String::from_utf8_lossy(&key)
+            "Keep this key apart from the file. It is shown only now:\n\n    {key}\n"
         ))?,
     }
     save(&args.file, &file)?;
@@ -89,8 +88,8 @@ pub(super) async fn backup(daemon: &mut Daemon, args: &Backup) -> Result<(), Cli
 pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), CliError> {
     let file = load(&args.file)?;
     let key = match &args.key_file {
-        Some(path) => load(path)?,
-        None => super::login::secret("Enter the key of the file: ")?.into_bytes(),
+        Some(path) => read_text("--key-file", path)?,
+        None => super::login::secret("Enter the key of the file: ")?,
     };
     let (addresses, availability) =
         (&args.addresses, args.addresses.availability.to_possible_value());
@@ -153,10 +152,10 @@ pub(super) async fn adopt(daemon: &mut Daemon, service: &str) -> Result<(), CliE
 async fn send(
     daemon: &mut Daemon,
     path: &str,
-    key: &[u8],
+    key: &str,
     body: Body,
 ) -> Result<Response<Body>, CliError> {
-    let key = HeaderValue::from_bytes(key.trim_ascii())
+    let key = HeaderValue::from_str(key.trim())
         .map_err(|_| CliError::usage("--key-file", "must hold one line, the key"))?;
     let mut asked = request(Method::POST, path, body)?;
     asked.headers_mut().insert("shoal-backup-key", key);
