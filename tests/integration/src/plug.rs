@@ -30,6 +30,8 @@ pub enum Loss {
     Cut,
     /// Home and holder are killed, and both come back: nothing may be lost.
     Both,
+    /// It is killed, and comes back at once without its volumes.
+    Disk,
 }
 
 /// Accounts whose sum is zero, and a ledger with the number of each transaction.
@@ -65,6 +67,15 @@ impl Host {
         self.kill()?;
         cleanup::everything_below(self.folder());
         Ok(())
+    }
+
+    /// Brings it back after [`Self::pull_plug`], as with a new disk for its volumes.
+    ///
+    /// # Errors
+    /// When it does not start.
+    pub fn start_without_volumes(&self) -> Result<()> {
+        std::fs::remove_dir_all(self.data_dir().join("volumes"))?;
+        self.mend().and_then(|()| self.start())
     }
 
     /// A column of `volume ls --cluster`, for each volume of that name.
@@ -115,6 +126,15 @@ impl<'a> Bank<'a> {
             shared,
             lost: BTreeSet::new(),
         })
+    }
+
+    /// Gives the volume other labels, which restarts the database.
+    ///
+    /// # Errors
+    /// What the command printed.
+    pub fn set_labels(&self, labels: &[&str]) -> Result<()> {
+        let update = ["service", "update", "-q", "--mount-add", &postgres::mount(labels), "db"];
+        self.lab.host(1).shoal(&update)?.ok().map(drop)
     }
 
     /// The database's host.
@@ -180,6 +200,9 @@ impl<'a> Bank<'a> {
             let first = self.first_answer(home, dead)?;
             return self.check(home, None).map(|()| first - since);
         }
+        if loss == Loss::Disk {
+            home.start_without_volumes()?;
+        }
         let is_there = |host: &&Host| host.name() != home.name();
         let manager = self.lab.hosts().iter().find(is_there).context("no other host")?;
         if loss == Loss::PlugBeforeHolder {
@@ -197,12 +220,15 @@ impl<'a> Bank<'a> {
         let moment = named.and_then(base::time::parse_rfc3339_ns).context(words.clone())?;
         self.check(holder, Some(Duration::from_nanos(moment))).context(words)?;
         home.mend()?;
-        if loss != Loss::Cut {
+        if ![Loss::Cut, Loss::Disk].contains(&loss) {
             home.start()?;
         }
-        let kept = home.kept_volume()?;
-        ensure!(home.data_dir().join("volumes").join(&kept).join("_data/pg/PG_VERSION").exists());
-        home.shoal(&["volume", "rm", &kept])?.ok()?;
+        if loss != Loss::Disk {
+            let kept = home.kept_volume()?;
+            let folder = home.data_dir().join("volumes").join(&kept);
+            ensure!(folder.join("_data/pg/PG_VERSION").exists());
+            home.shoal(&["volume", "rm", &kept])?.ok()?;
+        }
         ensure!(self.last_answer(home) < first, "two databases took writes");
         manager.wait_for_nodes(self.lab.hosts().len(), LONG)?;
         Ok(first - since)

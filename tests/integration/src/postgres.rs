@@ -39,12 +39,15 @@ pub(crate) fn create(lab: &Lab, labels: &[&str]) -> Result<()> {
          exec ./postgres -D /data/pg -k '' -h 127.0.0.1",
         bin.context("PostgreSQL is needed: run tests/integration/servers")?.display()
     );
-    let mut mount = "--mount=source=data,target=/data".to_owned();
-    mount.extend(labels.iter().flat_map(|label| [",volume-label=", label]));
+    let mount = format!("--mount={}", mount(labels));
     let words = "service create -d --name db --network host --user 70:70 --stop-signal SIGINT \
         --no-resolve-image";
     let rest = [&mount, MACHINE_MOUNT, MACHINE_IMAGE, "/bin/sh", "-c", &script];
     lab.host(1).shoal(&words.split(' ').chain(rest).collect::<Vec<_>>())?.ok().map(drop)
+}
+
+pub(crate) fn mount(labels: &[&str]) -> String {
+    [&["source=data,target=/data"], labels].concat().join(",volume-label=")
 }
 
 /// The host whose database answers, and a connection to it.

@@ -55,6 +55,9 @@ fn place_of(view: &Snapshot, group: &Group<'_>, task: &Task, pairs: &[(TaskId, N
         if volume.apart.contains(&task.service) {
             continue;
         }
+        if volume.phase == VolumePhase::Missing {
+            return Place::Nowhere(format!("the data of its volume {name} is missing"));
+        }
         // A node prepares the task while the volume opens.
         let is_usable = volume.phase.admits_tasks() || volume.phase == VolumePhase::Opening;
         if !is_usable || !volume.services.contains(&task.service) {

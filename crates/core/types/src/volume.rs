@@ -22,6 +22,8 @@ pub struct Volume {
     pub holder: Option<NodeId>,
     /// The holder has had a whole round of this generation.
     pub holder_is_whole: bool,
+    /// Some holder has had a whole round, of any generation.
+    pub was_copied: bool,
     pub phase: VolumePhase,
     /// Labels of the mounts over those of the volume itself; only those of [`VolumePolicy`].
     pub labels: Labels,
@@ -58,6 +60,8 @@ pub enum VolumePhase {
     Opening = 5,
     /// Its tasks have stopped: the home replaces the data, as the job says.
     Replacing = 6,
+    /// The home has lost the data, as with a dead disk. It returns, or the volume fails over.
+    Missing = 7,
 }
 
 /// A change of the home.
@@ -75,9 +79,9 @@ pub struct VolumeArrival {
 pub enum ArrivalKind {
     /// The old home has sealed it: the copy opens at once.
     Move = 1,
-    /// The old home is silent: the copy opens when the holder's word has run out.
+    /// The old home is silent or has lost the data: the copy opens after the holder's word.
     Failover = 2,
-    /// The old home is silent, there was no copy, and a user has accepted an empty volume.
+    /// The same without a copy: a user has accepted an empty volume.
     Empty = 3,
 }
 
@@ -119,6 +123,8 @@ pub struct NodeVolumes {
     pub local: Vec<LocalVolume>,
     /// One for each volume of the cluster that the node has anything of, or an order for.
     pub replicas: Vec<ReplicaReport>,
+    /// Volumes of the cluster whose data a user has removed from this node.
+    pub removed: Vec<VolumeId>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -182,6 +188,7 @@ impl Volume {
             home: None,
             holder: None,
             holder_is_whole: false,
+            was_copied: false,
             phase: VolumePhase::Open,
             labels: Labels::new(),
             services: Vec::new(),
@@ -207,16 +214,23 @@ impl Volume {
     pub fn is_leased(&self) -> bool {
         self.holder.is_some() && self.policy().is_copied
     }
+
+    /// `true` if a copy or a backup was made, so that an empty start would be a needless loss.
+    #[must_use]
+    pub fn expects_data(&self) -> bool {
+        (self.was_copied || self.backup_done.is_some()) && self.policy().protection().is_some()
+    }
 }
 
 impl VolumePhase {
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Open,
         Self::CatchingUp,
         Self::Stopping,
         Self::Sealing,
         Self::Opening,
         Self::Replacing,
+        Self::Missing,
     ];
 
     #[must_use]
@@ -275,5 +289,14 @@ impl NodeVolumes {
     #[must_use]
     pub fn named(&self, name: &str) -> Option<&LocalVolume> {
         self.local.iter().find(|local| local.name == name)
+    }
+
+    /// Of the volume's home: `true` if the data is gone, and no user has removed it.
+    #[must_use]
+    pub fn lacks_data(&self, volume: &Volume) -> bool {
+        !matches!(volume.phase, VolumePhase::Opening | VolumePhase::Replacing)
+            && self.named(&volume.name).is_none()
+            && !self.removed.contains(&volume.id)
+            && volume.expects_data()
     }
 }

@@ -96,6 +96,21 @@ impl<'a> Input<'a> {
 
     pub(crate) fn is_open(self, volume: &Volume) -> bool {
         self.state(volume, volume.home).is_some_and(ReplicaState::is_open)
+            && !self.lacks_data(volume)
+    }
+
+    pub(crate) fn lacks_data(self, volume: &Volume) -> bool {
+        self.home_report(volume).is_some_and(|report| report.volumes.lacks_data(volume))
+    }
+
+    /// `true` if the home acts on this very record.
+    pub(crate) fn is_known_to_home(self, volume: &Volume) -> bool {
+        let seen = self.home_report(volume).and_then(|report| report.seen.get(&volume.id));
+        seen == Some(&volume.version) && crate::is_stored(self.view, volume)
+    }
+
+    fn home_report(self, volume: &Volume) -> Option<&'a NodeReport> {
+        self.report(volume.home?)
     }
 
     pub(crate) fn problem(self, volume: &Volume, node: Option<NodeId>) -> Option<String> {

@@ -1,33 +1,62 @@
-//! A home is lost: its volumes open on the node that has their copies, or wait.
+//! A home or its disk is lost: its volumes open on the node that has their copies, or wait.
 //!
 //! Owns: the conditions of that, and the bound of the loss. Does not know: the holder's word.
-//! Invariant: no generation begins before every lease of a manager has run out, and none loses
+//! Invariant: no generation begins while a task can run on a lease of a manager, and none loses
 //! more than its label allows unless a user has accepted it.
 
 use base::Millis;
 use types::limits::{BEAT_PERIOD_MAX, SUSPICION_PERIOD};
-use types::{ArrivalKind, NodeId, ReplicaReport, ReplicaState, Volume};
+use types::volume_policy::WORD;
+use types::{ArrivalKind, NodeId, ReplicaReport, ReplicaState, Volume, VolumePhase};
 
-use crate::group::Group;
+use crate::group::{Group, is_in_use};
 use crate::words::seconds;
 use crate::{Input, Memory, jobs, moves};
 
 pub(crate) fn is_stranded(input: Input<'_>, volume: &Volume) -> bool {
+    volume.phase == VolumePhase::Missing || is_home_lost(input, volume)
+}
+
+pub(crate) fn is_home_lost(input: Input<'_>, volume: &Volume) -> bool {
     volume.home.is_some_and(|home| input.is_lost(home))
+}
+
+/// Stops the tasks of a volume whose data has vanished, until it is back.
+pub(crate) fn decide_missing(input: Input<'_>, volume: &mut Volume) {
+    if input.lacks_data(volume) {
+        jobs::end(input, volume, Err("its data is missing".to_owned()));
+        (volume.phase, volume.target) = (VolumePhase::Missing, None);
+    } else if volume.phase == VolumePhase::Missing && input.is_open(volume) {
+        volume.phase = VolumePhase::Open;
+    }
+}
+
+/// Of a stranded volume: `true` if no task runs on its home, and none can start there.
+fn is_fenced(input: Input<'_>, volume: &Volume) -> bool {
+    match is_home_lost(input, volume) {
+        true => volume.home.is_some_and(|home| input.is_fenced(home)),
+        // A home that has stored the phase starts no task, even if the data returns.
+        false => input.is_known_to_home(volume) && !is_in_use(input.view, volume),
+    }
+}
+
+/// `true` until the holder reports that its word has run out. The copy would not open sooner, and
+/// a home that is heard again before that loses nothing.
+fn may_live_on_word(input: Input<'_>, volume: &Volume) -> bool {
+    let silence = input.replica(volume, volume.holder).and_then(|copy| copy.home_silence);
+    volume.phase != VolumePhase::Missing && silence.is_some_and(|silence| silence < WORD)
 }
 
 pub(crate) fn decide(input: Input<'_>, group: &mut Group) {
     group.volumes.iter_mut().for_each(|volume| volume.accepts_loss &= is_stranded(input, volume));
     let stranded = || group.volumes.iter().filter(|volume| is_stranded(input, volume));
-    if stranded().next().is_none()
-        || !stranded().filter_map(|volume| volume.home).all(|home| input.is_fenced(home))
-    {
+    if stranded().next().is_none() || !stranded().all(|volume| is_fenced(input, volume)) {
         return;
     }
     let is_accepted = stranded().any(|volume| volume.accepts_loss);
-    if !is_accepted
-        && (obstacle(input, group).is_some() || stranded().all(|volume| volume.services.is_empty()))
-    {
+    let is_needless = stranded().all(|volume| volume.services.is_empty())
+        || stranded().any(|volume| may_live_on_word(input, volume));
+    if !is_accepted && (is_needless || obstacle(input, group).is_some()) {
         return;
     }
     let Ok(refuge) = refuge(input, group) else { return };
@@ -84,16 +113,11 @@ fn best_copy<'a>(input: Input<'a>, volume: &Volume) -> Option<(NodeId, &'a Repli
 
 /// Time from the copy's moment to the first sign that the home failed to give.
 fn loss(input: Input<'_>, volume: &Volume, holder: NodeId, copy: &ReplicaReport) -> Option<Millis> {
-    let silence = input
-        .silence(volume.home?)
-        .min(input.aged(holder, copy.home_silence).unwrap_or(Millis::MAX));
-    Some(Millis(
-        input
-            .aged(holder, copy.copy_age)?
-            .0
-            .saturating_sub(silence.0)
-            .saturating_add(BEAT_PERIOD_MAX.0),
-    ))
+    // A holder that has restarted may have heard the home up to then.
+    let at_holder = input.aged(holder, copy.home_silence).unwrap_or(Millis::ZERO);
+    let silence = input.silence(volume.home?).min(at_holder);
+    let age = input.aged(holder, copy.copy_age)?;
+    Some(Millis(age.0.saturating_sub(silence.0).saturating_add(BEAT_PERIOD_MAX.0)))
 }
 
 /// In words: why the group does not fail over unasked.
@@ -112,7 +136,8 @@ pub(crate) fn obstacle(input: Input<'_>, group: &Group) -> Option<String> {
         let Some(copy) = input.replica(volume, volume.holder).filter(|_| is_whole) else {
             return Some(format!("the copy of {name} on {there} is not whole"));
         };
-        if input.aged(holder, copy.home_silence).is_some_and(|silence| silence < SUSPICION_PERIOD) {
+        let silence = input.aged(holder, copy.home_silence).unwrap_or(Millis::MAX);
+        if silence < SUSPICION_PERIOD && volume.phase != VolumePhase::Missing {
             return Some(format!("{there} still hears it, so its tasks run on there"));
         }
         match loss(input, volume, holder, copy) {

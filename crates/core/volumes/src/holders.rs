@@ -25,12 +25,9 @@ pub(crate) fn decide(input: Input<'_>, memory: &mut Memory, group: &mut Group) {
             set_holder(&mut group.volumes[at], holder);
         }
         let volume = &mut group.volumes[at];
-        let is_known = crate::is_stored(input.view, volume)
-            && input
-                .report(home)
-                .is_some_and(|report| report.seen.get(&volume.id) == Some(&volume.version));
-        volume.holder_is_whole |=
-            is_known && input.state(volume, volume.holder) == Some(ReplicaState::Whole);
+        volume.holder_is_whole |= input.is_known_to_home(volume)
+            && input.state(volume, volume.holder) == Some(ReplicaState::Whole);
+        volume.was_copied |= volume.holder_is_whole;
     }
 }
 

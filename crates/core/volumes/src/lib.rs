@@ -56,7 +56,10 @@ pub fn decide(input: Input<'_>, memory: &mut Memory) -> Vec<ChangeSet> {
         if group.volumes.iter().all(|volume| is_stored(input.view, volume))
             && !input.view.is_settling(input.now)
         {
-            group.volumes.iter_mut().for_each(|volume| jobs::decide(input, volume));
+            for volume in &mut group.volumes {
+                jobs::decide(input, volume);
+                failover::decide_missing(input, volume);
+            }
             moves::decide(input, memory, &mut group, &mut balancing);
             failover::decide(input, &mut group);
             holders::decide(input, memory, &mut group);

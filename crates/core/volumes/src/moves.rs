@@ -47,7 +47,9 @@ pub(crate) fn decide(
     else {
         return;
     };
-    let is_moving = |volume: &Volume| volume.job.is_none() && volume.phase != VolumePhase::Open;
+    let is_moving = |volume: &Volume| {
+        volume.job.is_none() && !matches!(volume.phase, VolumePhase::Open | VolumePhase::Missing)
+    };
     let is_redirected = asked.len() > 1
         || group.volumes.iter().any(|one| is_moving(one) && one.holder != Some(target));
     match obstacle(input, memory, group, target) {
@@ -127,6 +129,9 @@ fn obstacle(
         {
             return Some("the last round has not arrived in time".to_owned());
         }
+        if volume.phase == VolumePhase::Missing {
+            return Some(format!("the data of {} is missing", volume.name));
+        }
         [volume.home?, target].into_iter().find_map(|node| match input.is_lost(node) {
             true => Some(format!("{} is down", input.view.node_name(node))),
             false => input.problem(volume, Some(node)),
@@ -138,7 +143,7 @@ fn give_up(input: Input<'_>, memory: &mut Memory, group: &mut Group, target: Nod
     for volume in &mut group.volumes {
         memory.shunned.insert((volume.id, target), Millis(input.monotonic.0 + RETRY.0));
         volume.target = None;
-        if volume.job.is_none() {
+        if volume.job.is_none() && volume.phase != VolumePhase::Missing {
             volume.phase = VolumePhase::Open;
         }
         volume.outcome = Some(JobOutcome { number: 0, result: Err(format!("not moved: {why}")) });

@@ -26,6 +26,9 @@ pub fn check_target(input: Input<'_>, volume: &Volume, node: &Node) -> Result<()
         .home
         .and_then(|home| input.report(home))
         .ok_or("its present node is away, or of an older release")?;
+    if input.lacks_data(volume) {
+        return Err("its data is missing");
+    }
     Group::of(input.view, volume).check_node(input, node)
 }
 
@@ -35,7 +38,7 @@ pub fn check_target(input: Input<'_>, volume: &Volume, node: &Node) -> Result<()
 /// In words: why accepting a loss would not help.
 pub fn check_start(input: Input<'_>, volume: &Volume) -> Result<Option<String>, &'static str> {
     if !failover::is_stranded(input, volume) {
-        return Err("its node is not down");
+        return Err("its node is not down, and its data is not missing");
     }
     let group = Group::of(input.view, volume);
     failover::refuge(input, &group).map(|_| failover::obstacle(input, &group))
@@ -46,15 +49,7 @@ pub fn check_start(input: Input<'_>, volume: &Volume) -> Result<Option<String>, 
 pub fn status(input: Input<'_>, volume: &Volume) -> Vec<String> {
     let (group, home) = (Group::of(input.view, volume), name(input, volume.home));
     if failover::is_stranded(input, volume) {
-        let way =
-            format!("bring {home} back, or run `shoal volume start {} --accept-loss`", volume.name);
-        return vec![match failover::obstacle(input, &group) {
-            Some(why) => format!("{home} is down and {why}: {way}"),
-            None if volume.services.is_empty() => {
-                format!("{home} is down: the copy opens when a service needs it")
-            }
-            None => format!("{home} is down: the copy opens when its lease has run out"),
-        }];
+        return vec![of_stranded(input, volume, &group)];
     }
     let mut lines = Vec::new();
     lines.extend(VolumePolicy::parse(&volume.labels).err().map(|fault| fault.to_string()));
@@ -80,6 +75,22 @@ pub fn status(input: Input<'_>, volume: &Volume) -> Vec<String> {
     lines.extend(volume.outcome.clone().and_then(|outcome| outcome.result.err()));
     lines.extend(input.replica(volume, volume.home).and_then(|replica| replica.remark.clone()));
     lines
+}
+
+fn of_stranded(input: Input<'_>, volume: &Volume, group: &Group) -> String {
+    let home = name(input, volume.home);
+    let (cause, lost) = match failover::is_home_lost(input, volume) {
+        true => (format!("{home} is down"), &*home),
+        false => (format!("its data is missing on {home}"), "the data"),
+    };
+    let start = format!("`shoal volume start {} --accept-loss`", volume.name);
+    match failover::obstacle(input, group) {
+        Some(why) => format!("{cause} and {why}: bring {lost} back, or run {start}"),
+        None if volume.services.is_empty() => {
+            format!("{cause}: the copy opens when a service needs it, or by {start}")
+        }
+        None => format!("{cause}: the copy opens when its lease has run out"),
+    }
 }
 
 fn of_copy(input: Input<'_>, volume: &Volume, group: &Group) -> Option<String> {
@@ -120,12 +131,15 @@ pub fn explain(input: Input<'_>, volume: &Volume) -> Vec<String> {
         let (from, at) = (input.view.node_name(arrival.from), arrival.at);
         match (arrival.kind, arrival.copy_of.zip(arrival.loss)) {
             (ArrivalKind::Move, _) => format!("moved from {from} at {at}, nothing was lost"),
+            (ArrivalKind::Empty, _) if volume.home == Some(arrival.from) => {
+                format!("began empty at {at}, because its data was missing")
+            }
             (ArrivalKind::Empty, _) => {
                 format!("began at {at} without the data of {from}, which is kept there")
             }
             (_, None) => {
                 let of = arrival.copy_of.map_or("unknown age".into(), |moment| moment.to_string());
-                format!("opened at {at} from the copy of {of}; newer data is kept on {from}")
+                format!("opened at {at} from the copy of {of}; {from} keeps any newer data")
             }
             (_, Some((moment, loss))) => format!(
                 "the copy of {moment}. At most {} of writes are lost; if {from} was only cut off, \

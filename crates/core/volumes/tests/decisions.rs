@@ -8,7 +8,7 @@ use state::{Author, Change, Snapshot, Stamp};
 use testkit::{apply, fixture, node_id, service_id};
 use types::{
     ArrivalKind, LocalVolume, Mount, NodeState, NodeStatus, ReplicaReport, ReplicaState,
-    ServiceSpec, Volume, VolumeAction, VolumeOptions,
+    ServiceSpec, Volume, VolumeAction, VolumeOptions, VolumePhase,
 };
 use volumes::{Facts, Input, Memory, NodeReport, concerns, decide, status};
 
@@ -96,8 +96,8 @@ impl Scene {
         panic!("the decisions do not end");
     }
 
-    /// The home of a copied volume has been silent for so long, and the copy is that old.
-    fn stranded(silence: u64, age: u64) -> Self {
+    /// Node c has a whole copy.
+    fn copied() -> Self {
         let mut scene = Self::new("service db replicas=1", "copies=1");
         scene.settle();
         scene.has("a", ReplicaState::Open);
@@ -106,6 +106,12 @@ impl Scene {
         assert!(!scene.settle().holder_is_whole, "the home does not know its holder yet");
         scene.has("a", ReplicaState::Open);
         assert!(scene.settle().holder_is_whole);
+        scene
+    }
+
+    /// The home of a copied volume has been silent for so long, and the copy is that old.
+    fn stranded(silence: u64, age: u64) -> Self {
+        let mut scene = Self::copied();
         scene.monotonic.0 += silence;
         scene.facts.reports.remove(&node_id("a"));
         let status = NodeStatus { state: NodeState::Down, ..NodeStatus::default() };
@@ -114,7 +120,8 @@ impl Scene {
             Author::Dispatch,
             Change::SetNodeStatus { id: node_id("a"), status },
         );
-        scene.has("c", ReplicaState::Whole).copy_age = Some(Millis(age));
+        let copy = scene.has("c", ReplicaState::Whole);
+        (copy.copy_age, copy.home_silence) = (Some(Millis(age)), Some(Millis(silence)));
         scene
     }
 }
@@ -129,6 +136,22 @@ fn a_failover_waits_for_the_leases_of_this_leader_and_the_last_one() {
     let volume = scene.settle();
     assert_eq!((volume.home, volume.generation), (Some(node_id("c")), 2));
     assert_eq!(volume.arrival.unwrap().loss, Some(Millis(5_000)));
+}
+
+#[test]
+fn the_whole_age_counts_as_lost_when_the_holder_has_forgotten_the_homes_last_sign() {
+    let mut scene = Scene::stranded(60_000, 4_000);
+    scene.report("c").volumes.replicas[0].home_silence = None;
+    assert_eq!(scene.settle().arrival.unwrap().loss, Some(Millis(5_000)));
+}
+
+#[test]
+fn a_short_silence_at_the_holder_is_no_reason_for_a_failover() {
+    let mut scene = Scene::stranded(60_000, 20_000);
+    for (silence, generation) in [(15_749, 1), (15_750, 2)] {
+        scene.report("c").volumes.replicas[0].home_silence = Some(Millis(silence));
+        assert_eq!(scene.settle().generation, generation);
+    }
 }
 
 #[test]
@@ -151,6 +174,47 @@ fn a_home_that_its_holder_hears_keeps_its_volume_and_no_copy_is_deleted() {
     scene.has("b", ReplicaState::Whole);
     let volume = scene.settle();
     assert!(volume.generation == 1 && !concerns(scene.input(), &volume, node_id("b")));
+}
+
+#[test]
+fn lost_data_fails_over_once_its_home_knows_that_no_task_may_start() {
+    let mut scene = Scene::copied();
+    let copy = scene.has("c", ReplicaState::Whole);
+    (copy.copy_age, copy.home_silence) = (Some(Millis(4_000)), Some(Millis::ZERO));
+    scene.has("a", ReplicaState::Open);
+    scene.report("a").volumes.local.clear();
+    let volume = scene.settle();
+    assert_eq!((volume.phase, volume.generation), (VolumePhase::Missing, 1));
+    scene.has("a", ReplicaState::Open);
+    let volume = scene.settle();
+    assert_eq!(volume.home, Some(node_id("c")));
+    assert_eq!(volume.arrival.unwrap().loss, Some(Millis(5_000)));
+}
+
+#[test]
+fn lost_data_with_an_old_copy_is_waited_for() {
+    let mut scene = Scene::copied();
+    scene.has("c", ReplicaState::Whole).copy_age = Some(Millis(69_000));
+    let disk = std::mem::take(&mut scene.report("a").volumes.local);
+    scene.settle();
+    scene.has("a", ReplicaState::Open);
+    let volume = scene.settle();
+    let said = status(scene.input(), &volume).concat();
+    assert!(said.contains("missing on a and the copy of data lacks up to 70 s"), "{said}");
+    scene.report("a").volumes.local = disk;
+    let volume = scene.settle();
+    assert_eq!((volume.phase, volume.generation), (VolumePhase::Open, 1));
+}
+
+#[test]
+fn the_copy_of_an_unused_volume_goes_only_when_a_user_removes_the_data() {
+    let mut scene = Scene::copied();
+    apply(&mut scene.view, Author::Api, Change::RemoveService(service_id("db")));
+    scene.report("a").volumes.local.clear();
+    let volume = scene.settle();
+    assert_eq!((volume.holder, volume.services.len()), (Some(node_id("c")), 0));
+    scene.report("a").volumes.removed.push(volume.id);
+    assert_eq!(scene.settle().holder, None);
 }
 
 #[test]

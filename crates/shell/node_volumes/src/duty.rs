@@ -61,6 +61,8 @@ async fn follow(node: &Arc<Node>, slot: &Arc<Slot>, mut streams: mpsc::Receiver<
         let Some(VolumeOrder { volume, .. }) = order else {
             source.release().await;
             if observe(node, slot).await.is_ok_and(|found| found.is_none()) {
+                let (runtime, id) = (node.runtime.clone(), slot.id.to_string());
+                let _ = blocking(move || runtime.remove_volume_tombstone(&id)).await;
                 return;
             }
             let _ = tokio::time::timeout(2 * TICK, orders.changed()).await;
@@ -123,7 +125,11 @@ impl Duty {
         self.node.publish();
         match decide_role(self.node.id, &self.volume, found.as_ref()) {
             Role::Wait => self.pause(2 * TICK).await,
-            Role::Open => self.open().await?,
+            Role::Open => {
+                self.open().await?;
+                // An open volume that is not listed would count as missing.
+                self.blocking(|duty| duty.node.publish_all()).await?;
+            }
             Role::Home => self.be_home(source).await?,
             Role::Retire => {
                 let source = source.clone();

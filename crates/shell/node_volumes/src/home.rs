@@ -156,7 +156,12 @@ impl Duty {
         source: &Source,
         link: &mut Option<Greeted>,
     ) -> io::Result<Option<Round>> {
-        if volume.target.is_some() || volume.phase == VolumePhase::Sealing {
+        // A volume without data moves as an empty one, unless that data was lost.
+        let is_removed =
+            |duty: &Self| Ok(duty.node.runtime.volume_tombstones().contains(&duty.slot.id));
+        if (volume.target.is_some() || volume.phase == VolumePhase::Sealing)
+            && (!volume.expects_data() || self.blocking(is_removed).await?)
+        {
             self.create().await?;
         }
         let local = self.blocking(|duty| duty.mark().and_then(|()| duty.own_folder())).await?;

@@ -3,6 +3,7 @@
 //! Owns: its content, and how often the disk is read for it. Does not know: who reads it.
 //! Invariant: a step of a move is reported only while the order asks for it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -51,7 +52,12 @@ impl Node {
     pub(crate) fn publish_all(&self) -> std::io::Result<()> {
         // Held to the end, so that no earlier list follows a later one.
         let sizes = lock(&self.sizes);
-        let all = self.runtime.volumes().map_err(std::io::Error::other)?;
+        // Before and after the list: a volume may be made anew or removed meanwhile.
+        let mut removed = BTreeSet::from_iter(self.runtime.volume_tombstones());
+        let mut all = self.runtime.volumes().map_err(std::io::Error::other)?;
+        removed.extend(self.runtime.volume_tombstones());
+        // A long list is cut, and the cluster's volumes must not seem to be missing.
+        all.sort_by_key(|volume| volume.mark.is_none());
         let shown = |volume: runtime::Volume| LocalVolume {
             size_bytes: sizes.get(&volume.name).copied(),
             is_external: !volume.options.is_empty(),
@@ -62,7 +68,8 @@ impl Node {
         let local = all.into_iter().filter(|volume| !volume.anonymous).map(shown).collect();
         let free_bytes = copy::free_bytes(self.runtime.volumes_dir())?;
         self.report.send_modify(|report| {
-            *report = Some(NodeVolumes { free_bytes, local, replicas: self.replicas() });
+            let (replicas, removed) = (self.replicas(), removed.into_iter().collect());
+            *report = Some(NodeVolumes { free_bytes, local, replicas, removed });
         });
         Ok(())
     }

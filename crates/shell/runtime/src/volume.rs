@@ -6,6 +6,7 @@
 //! creation that did not finish. One that a container has is never removed.
 
 mod exchange;
+mod tombstones;
 mod writers;
 
 use std::collections::BTreeMap;
@@ -199,7 +200,14 @@ impl VolumeStore {
             // Else the files of a server would be removed with it.
             return Err(refused("remove the volume", format!("{name} is still mounted")));
         }
-        let is_named = self.find(name).ok().flatten().is_some_and(|volume| !volume.anonymous);
+        let known = self.find(name).ok().flatten();
+        let is_named = known.as_ref().is_some_and(|volume| !volume.anonymous);
+        // A full disk may refuse the tombstone, and must not refuse the removal.
+        if let Some(mark) = known.and_then(|volume| volume.mark)
+            && let Err(error) = self.add_tombstone(&mark.id)
+        {
+            tracing::warn!(volume = name, %error, "the removal is not recorded: a copy stays");
+        }
         // First the record: what is left after a crash counts as none.
         let failed = io_failed("remove the volume", &dir);
         fs::remove_file(dir.join(RECORD)).map_err(&failed)?;

@@ -24,6 +24,8 @@ pub(crate) struct Disks {
     nodes: BTreeMap<NodeId, Keeper>,
     /// The data of each generation, wherever its folder is by now.
     written: BTreeMap<(VolumeId, u64), Millis>,
+    /// Homes whose disk is not mounted, and until when.
+    unmounted: BTreeMap<NodeId, Millis>,
     pub openings: (u64, u64),
 }
 
@@ -78,10 +80,22 @@ impl Disks {
         self.nodes.insert(node, Keeper { ends, clock, parts, reported: Millis::ZERO });
     }
 
+    /// Takes the disk from a node, if it knows itself as the home of volumes with copies.
+    pub(crate) fn unmount(&mut self, node: NodeId, until: Millis) {
+        let orders = self.nodes[&node].ends.orders.borrow();
+        let is_fit = |one: &Volume| {
+            one.home == Some(node) && one.was_copied && one.phase != VolumePhase::Opening
+        };
+        if !orders.is_empty() && orders.iter().all(|order| is_fit(&order.volume)) {
+            self.unmounted.insert(node, until);
+        }
+    }
+
     /// A container on the node has written to the volume for so long.
     pub(crate) fn write(&mut self, node: NodeId, id: VolumeId, span: Millis) -> Result<(), String> {
         let folder =
             self.nodes.get_mut(&node).and_then(|keeper| keeper.parts.get_mut(&id)?.folder.as_mut());
+        let folder = folder.filter(|_| !self.unmounted.contains_key(&node));
         let folder = folder.ok_or_else(|| format!("a task runs on {node} without its volume"))?;
         if self.written.keys().any(|(of, generation)| *of == id && *generation > folder.generation)
         {
@@ -99,6 +113,11 @@ impl Disks {
     pub(crate) fn step(&mut self, node: NodeId, now: Millis) -> Result<Vec<Message>, String> {
         let Some(keeper) = self.nodes.get_mut(&node) else { return Ok(Vec::new()) };
         let (own, mut sent) = (keeper.clock.monotonic(), Vec::new());
+        self.unmounted.retain(|_, until| *until > now);
+        if self.unmounted.contains_key(&node) {
+            keeper.send(NodeVolumes { local: Vec::new(), ..keeper.report(own) }, own);
+            return Ok(sent);
+        }
         for volume in keeper.ends.orders.borrow().iter().map(|order| &order.volume) {
             let part = keeper.parts.entry(volume.id).or_default();
             part.name.clone_from(&volume.name);
@@ -122,14 +141,14 @@ impl Disks {
                 }
             }
         }
-        keeper.report(own);
+        keeper.send(keeper.report(own), own);
         Ok(sent)
     }
 
     /// Returns the answer, if the message is a question that gets one.
     pub(crate) fn deliver(&mut self, message: Message, now: Millis) -> Option<Message> {
         let Message { from, to, generation, asked, .. } = message;
-        let keeper = self.nodes.get_mut(&to)?;
+        let keeper = self.nodes.get_mut(&to).filter(|_| !self.unmounted.contains_key(&to))?;
         let (own, part) = (keeper.clock.monotonic(), keeper.parts.get_mut(&message.volume)?);
         if message.is_answer {
             let answer = HolderAnswer { holder: from, generation, asked };
@@ -216,7 +235,7 @@ impl Part {
 }
 
 impl Keeper {
-    fn report(&mut self, own: Millis) {
+    fn report(&self, own: Millis) -> NodeVolumes {
         let mut report = NodeVolumes { free_bytes: u64::MAX, ..NodeVolumes::default() };
         for (id, part) in &self.parts {
             let plain = |data: Data, state| {
@@ -238,6 +257,10 @@ impl Keeper {
                     .map(|_| LocalVolume { name: part.name.clone(), ..LocalVolume::default() }),
             );
         }
+        report
+    }
+
+    fn send(&mut self, report: NodeVolumes, own: Millis) {
         let states = |report: &NodeVolumes| {
             report.replicas.iter().map(|one| (one.generation, one.state)).collect::<Vec<_>>()
         };

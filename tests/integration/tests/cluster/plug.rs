@@ -10,7 +10,14 @@ fn a_database_survives_the_plug() {
     // On a busy machine a round may take longer than the default allows.
     let mut bank = Bank::open(&lab, 5_000, &["shoal.copies=1", "shoal.max-loss=5m"]).unwrap();
     let rounds = std::env::var("SHOAL_ROUNDS").map_or(1, |text| text.parse().unwrap());
-    let losses = [Loss::Plug, Loss::PlugBeforeHolder, Loss::Cut, Loss::PlugAfterHolder, Loss::Both];
+    let losses = [
+        Loss::Plug,
+        Loss::PlugBeforeHolder,
+        Loss::Cut,
+        Loss::PlugAfterHolder,
+        Loss::Both,
+        Loss::Disk,
+    ];
     for loss in losses.into_iter().cycle().take(rounds) {
         let took = bank.lose(loss).unwrap_or_else(|error| panic!("{loss:?}: {error:#}"));
         println!("{loss:?}: first answer after {took:.1?}");

@@ -3,10 +3,14 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Instant;
 
 use integration::{
     Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, joined, wait_until,
 };
+
+use crate::metrics::{PORT, Scrape};
+use crate::restore::save_as_windows;
 
 /// Notes each start and each orderly stop in the volume.
 const PROGRAM: &str =
@@ -88,26 +92,84 @@ fn data_goes_along_with_a_move_and_a_drain() {
     .unwrap();
 }
 
+fn wait_for_column(manager: &Host, column: &str, words: &str) {
+    wait_until(words, LONG, || {
+        let said = manager.volume_column("data", column)?.concat();
+        anyhow::ensure!(said.contains(words), "{said}");
+        Ok(true)
+    })
+    .unwrap();
+}
+
 #[test]
-fn an_empty_home_does_not_wipe_out_the_copy() {
+fn an_empty_home_starts_no_task_and_does_not_wipe_out_the_copy() {
     let lab = joined(1, 1).unwrap();
     let (holder, home) = (lab.host(1), lab.host(2));
     ok(home, "volume create data");
     fs::write(file(home, "data", "precious"), "all there").unwrap();
     create(&lab, home, &["shoal.copies=1"]);
-    wait_until("a copy", LONG, || {
-        Ok(holder.volume_column("data", "Copy")?.concat().ends_with("old"))
-    })
-    .unwrap();
+    wait_for_column(holder, "Copy", "old");
     // Both, so that there is no failover however long this takes.
     holder.kill().unwrap();
     home.pull_plug().unwrap();
-    fs::remove_dir_all(home.data_dir().join("volumes")).unwrap();
-    home.mend().and_then(|()| home.start()).and_then(|()| holder.start()).unwrap();
+    home.start_without_volumes().and_then(|()| holder.start()).unwrap();
+    wait_until("the task's reason", LONG, || {
+        Ok(ok(holder, "explain service app").contains("the data of its volume data is missing"))
+    })
+    .unwrap();
+    refused(holder, "volume move data h1", "its data is missing");
+    assert_eq!(ok(home, "volume ls -q"), "");
+
+    ok(home, "volume create data");
     let kept = holder.kept_volume().unwrap();
     wait_until("its report", LONG, || Ok(holder.volume_column(&kept, "Node")? == ["h1"])).unwrap();
     ok(holder, &format!("volume use {kept}"));
     assert_eq!(read(holder, "data", "precious"), "all there");
+}
+
+#[test]
+fn an_unused_volume_outlives_its_folder_but_not_its_removal_and_metrics_tell() {
+    let lab = joined(1, 1).unwrap();
+    let (manager, worker) = (lab.host(1), lab.host(2));
+    manager.stop().unwrap();
+    manager.start_with(&["--metrics-addr", &format!("0.0.0.0:{PORT}")]);
+    manager.start().unwrap();
+    let metric = |name: &str, node| {
+        let labels = [("volume", "data"), ("node", node)];
+        Scrape::of(manager, manager).unwrap().value(&format!("shoal_volume_{name}"), &labels)
+    };
+    let labels = "--label shoal.copies=1 --label shoal.max-loss=6s --label shoal.backup";
+    ok(worker, &format!("volume create {labels}={}/backups data", lab.folder().display()));
+    wait_for_column(manager, "Copy", "old");
+    assert_eq!((metric("backup_age_seconds", "h2"), metric("loss_seconds", "h2")), (None, None));
+    let (begun, mut count) = (Instant::now(), 0);
+    ok(manager, "volume backup data");
+    wait_until("a round with the file", LONG, || {
+        count += 1;
+        fs::write(lab.folder().join("next"), format!("{count:1000}"))?;
+        fs::rename(lab.folder().join("next"), file(worker, "data", "precious"))?;
+        Ok(metric("round_bytes", "h2") == Some(1_000.0))
+    })
+    .unwrap();
+    for name in ["copy_age_seconds", "backup_age_seconds", "pause_seconds"] {
+        assert!(metric(name, "h2").unwrap() <= begun.elapsed().as_secs_f64(), "{name}");
+    }
+
+    fs::rename(worker.data_dir().join("volumes/data"), lab.folder().join("gone")).unwrap();
+    wait_for_column(manager, "Status", "its data is missing on h2");
+    assert_eq!(metric("attention", "h2"), Some(1.0));
+    ok(manager, "volume start data --accept-loss");
+    assert_eq!(read(manager, "data", "precious").len(), 1_000);
+    assert!((1.0..begun.elapsed().as_secs_f64()).contains(&metric("loss_seconds", "h1").unwrap()));
+
+    wait_for_column(manager, "Copy", "old");
+    ok(manager, "volume rm data");
+    wait_until("the copy and the record to go", LONG, || {
+        let count = |host: &Host, dir| fs::read_dir(host.data_dir().join(dir)).map(Iterator::count);
+        let left = count(worker, "volumes/.copies")? + count(manager, "volumes/.tombstones")?;
+        Ok(left == 0 && ok(manager, "volume ls --cluster -q").is_empty())
+    })
+    .unwrap();
 }
 
 #[test]
@@ -117,13 +179,9 @@ fn a_full_holder_says_so_and_catches_up_later() {
     let disk = holder.data_dir().join("volumes").display().to_string();
     holder.inside("mount", &["-t", "tmpfs", "-o", "size=8m", "none", &disk]).unwrap().ok().unwrap();
     create(&lab, home, &["shoal.copies=1", "shoal.max-loss=3s"]);
-    let wait_for = |column, words| {
-        let says = || Ok(home.volume_column("data", column)?.concat().contains(words));
-        wait_until(words, LONG, says).unwrap();
-    };
-    wait_for("Copy", "old");
+    wait_for_column(home, "Copy", "old");
     fs::write(file(home, "data", "large"), "x".repeat(9 << 20)).unwrap();
-    wait_for("Status", "No space left");
+    wait_for_column(home, "Status", "No space left");
     refused(home, "volume move data h2", "No space left");
     wait_for_starts(home, 1);
     let large = fs::File::options().write(true).open(file(home, "data", "large"));
@@ -156,6 +214,7 @@ fn serve_s3(lab: &Lab, host: &Host) -> bool {
     wait_until("the bucket", LONG, || host.inside("curl", &make)?.ok().map(|_| true)).unwrap();
     let secret = lab.folder().join("key");
     fs::write(&secret, KEY.join("\n") + "\nAWS_ENDPOINT_URL=http://127.0.0.1:8333").unwrap();
+    save_as_windows(&secret);
     ok(lab.host(1), &format!("secret create key {}", secret.display()));
     true
 }
@@ -206,5 +265,14 @@ fn backups_in_s3_are_restored_by_shoal_and_by_restic() {
     let restic =
         |args: &[&str]| home.inside("env", &[&restic, args].concat()).unwrap().ok().unwrap();
     restic(&["check", "--read-data"]);
-    assert_eq!(restic(&["dump", "latest", "/data/dump"]), "two");
+    let out = lab.folder().join("out");
+    restic(&["restore", "latest", "--path", "/data", "--target", out.to_str().unwrap()]);
+    assert_eq!(fs::read_to_string(out.join("data/dump")).unwrap(), "two");
+
+    // Without a copy, a lost folder comes back from the backup.
+    fs::rename(home.data_dir().join("volumes/data"), lab.folder().join("gone")).unwrap();
+    wait_for_column(manager, "Status", "its data is missing on h2");
+    assert!(ok(manager, "volume start data --accept-loss").contains("began empty"));
+    ok(manager, "volume restore data");
+    assert_eq!(read(home, "data", "note"), "two");
 }

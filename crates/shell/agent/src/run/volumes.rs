@@ -94,7 +94,8 @@ impl Volumes {
             let asked = known.get(&key).copied().max(answer.map(|one| one.asked));
             self.asked.extend(asked.map(|asked| (key, asked)));
             let report = self.report.borrow();
-            let replica = report.as_ref().and_then(|report| report.replica(volume.id));
+            let intact = report.as_ref().filter(|report| !report.lacks_data(volume));
+            let replica = intact.and_then(|report| report.replica(volume.id));
             let is_open = replica
                 .is_some_and(|one| one.generation == volume.generation && one.state.is_open());
             standings

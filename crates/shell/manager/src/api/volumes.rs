@@ -138,7 +138,7 @@ impl Turn {
         Ok(format!("{name} is on {host}"))
     }
 
-    /// Opens a volume whose node is down: from its newest copy, or empty if it has none.
+    /// Opens a volume whose node or disk is lost: from its newest copy, or empty if it has none.
     pub async fn start_volume(&self, name: &str, accepts_loss: bool) -> Result<String, Fault> {
         let before = self
             .edit(name, |input, volume| {

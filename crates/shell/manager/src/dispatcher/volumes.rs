@@ -86,6 +86,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     pub(super) fn take_volumes(&mut self, node: NodeId, mut form: v1::NodeVolumes) {
         form.local.truncate(limits::REPORTED_VOLUMES_MAX);
         form.replicas.truncate(limits::REPORTED_VOLUMES_MAX);
+        form.removed.truncate(limits::REPORTED_VOLUMES_MAX);
         let seen = form
             .seen
             .iter()
@@ -254,7 +255,7 @@ fn order(view: &Snapshot, volume: &Volume, node: NodeId) -> v1::VolumeOrder {
             .and_then(|holder| Some(view.node(holder)?.manager.clone()?.address)),
         password: password.filter(|password| !password.is_empty()),
         target_secret: secret
-            .map(|secret| String::from_utf8_lossy(&secret.spec.content.0).into_owned()),
+            .map(|secret| base::decode_text(&secret.spec.content.0).unwrap_or_default()),
         images: services()
             .filter(|_| volume.holder == Some(node))
             .map(|service| service.spec.task.container.image.clone())

@@ -44,6 +44,7 @@ impl ContainerRuntime {
         let _turn = self.inner.volumes.turn();
         let volume = self.volume(name).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
         let path = self.volumes_dir().join(name).join(RECORD);
+        self.remove_volume_tombstone(&mark.id)?;
         files::write_record(&path, &Volume { mark: Some(mark), kept: None, ..volume })
     }
 
@@ -84,6 +85,7 @@ impl ContainerRuntime {
             kept.iter().try_for_each(|kept| fs::rename(self.volumes_dir().join(kept), &place))?;
             return Err(error);
         }
+        volume.mark.map_or(Ok(()), |mark| self.remove_volume_tombstone(&mark.id))?;
         Ok(kept)
     }
 

@@ -26,6 +26,7 @@ impl From<&Volume> for v1::Volume {
             home: node(volume.home),
             holder: node(volume.holder),
             holder_is_whole: volume.holder_is_whole,
+            was_copied: volume.was_copied,
             phase: volume.phase as i32,
             labels: volume.labels.clone(),
             services: volume.services.iter().map(|id| bytes_of(id.0)).collect(),
@@ -60,6 +61,7 @@ impl TryFrom<v1::Volume> for Volume {
             home: optional_id(&form.home, "home")?,
             holder: optional_id(&form.holder, "holder")?,
             holder_is_whole: form.holder_is_whole,
+            was_copied: form.was_copied,
             phase: phase.ok_or_else(|| unknown("phase", form.phase))?,
             labels: form.labels,
             services: ids(&form.services, "services")?,
@@ -131,6 +133,7 @@ impl From<NodeVolumes> for v1::NodeVolumes {
             free_bytes: report.free_bytes,
             local: report.local.into_iter().map(local).collect(),
             replicas: report.replicas.into_iter().map(Into::into).collect(),
+            removed: report.removed.iter().map(|id| bytes_of(id.0)).collect(),
             ..Self::default()
         }
     }
@@ -151,6 +154,7 @@ impl TryFrom<v1::NodeVolumes> for NodeVolumes {
             free_bytes: form.free_bytes,
             local: form.local.into_iter().map(local).collect(),
             replicas: all(form.replicas)?,
+            removed: ids(&form.removed, "removed")?,
         })
     }
 }

@@ -1582,7 +1582,7 @@ pub struct Volume {
     pub holder: ::prost::bytes::Bytes,
     #[prost(bool, tag = "7")]
     pub holder_is_whole: bool,
-    /// 1 open, 2 catching up, 3 stopping, 4 sealing, 5 opening, 6 replacing
+    /// 1 open, 2 catching up, 3 stopping, 4 sealing, 5 opening, 6 replacing, 7 missing
     #[prost(int32, tag = "8")]
     pub phase: i32,
     #[prost(btree_map = "string, string", tag = "9")]
@@ -1608,6 +1608,8 @@ pub struct Volume {
     pub backup_tried: u64,
     #[prost(uint64, optional, tag = "18")]
     pub backup_done: ::core::option::Option<u64>,
+    #[prost(bool, tag = "19")]
+    pub was_copied: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeArrival {
@@ -1690,6 +1692,9 @@ pub struct NodeVolumes {
     /// since the ages in it were measured
     #[prost(uint64, tag = "5")]
     pub delay_ms: u64,
+    /// volumes whose data a user has removed
+    #[prost(bytes = "bytes", repeated, tag = "6")]
+    pub removed: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LocalVolume {

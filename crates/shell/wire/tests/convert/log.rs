@@ -290,6 +290,7 @@ pub(super) fn volume() -> types::Volume {
         home: Some(types::NodeId::MIN),
         holder: Some(node),
         holder_is_whole: true,
+        was_copied: true,
         phase: types::VolumePhase::Sealing,
         labels: [("shoal.copies".into(), "1".into())].into(),
         services: vec![types::ServiceId::MIN],

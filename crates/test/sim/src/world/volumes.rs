@@ -139,7 +139,7 @@ impl World {
         let (node, is_up) = (self.hosts[host].node, self.hosts[host].down_until.is_none());
         self.faults += 1;
         let is_cut = aims[0].is_some_and(|home| self.hosts[home].cut_until.is_some());
-        match if is_cut && self.random.below(2) == 0 { 8 } else { self.random.below(12) } {
+        match if is_cut && self.random.below(2) == 0 { 8 } else { self.random.below(13) } {
             fault @ 0..=1 if is_up => {
                 self.kill_daemon(host);
                 if fault == 0 {
@@ -161,6 +161,12 @@ impl World {
             7 => self.all_killed(),
             8 => self.cut_by_stages(lines, (aims[0], aims[3]), until),
             9 => self.set_clock(host),
+            10 if is_up => {
+                self.kill_daemon(host);
+                self.hosts[host].host.reboot();
+                self.disks.unmount(node, until);
+                self.start_daemon(host);
+            }
             _ => {
                 let moved =
                     types::Volume { target: Some(self.hosts[any].node), ..(*volume).clone() };

@@ -25,7 +25,7 @@ pub(crate) enum Command {
     /// The data is copied while the tasks run; they stop for the last changes only. Naming the
     /// volume's present node calls a move off.
     Move { volume: String, node: String },
-    /// Start the tasks of a volume whose node is lost
+    /// Start the tasks of a volume whose node or disk is lost
     Start {
         /// Take the copy however old it is; without a copy, an empty volume
         #[arg(long, required = true)]
