@@ -35,8 +35,8 @@ pub async fn run<S: Store, C: Clock>(
     let mut leadership = store.leadership();
     let mut turn = Turn::new(store, clock, ids, timing);
     loop {
-        let leads = leadership.borrow_and_update().is_leader;
-        turn.set_leading(leads);
+        turn.set_leading(leadership.borrow_and_update().led_term());
+        let leads = turn.led_term.is_some();
         let at = turn.next_turn();
         let (clock, changes) = (turn.clock.clone(), &mut turn.changes);
         let cause = tokio::select! {
@@ -122,7 +122,7 @@ struct Turn<S, C> {
     ids: IdSource,
     timing: Timing,
     changes: Cursor,
-    leading: bool,
+    led_term: Option<u64>,
     copy: Snapshot,
     allocator: Queue<allocator::Allocator>,
     orchestrator: Queue<orchestrator::Orchestrator>,
@@ -143,7 +143,7 @@ impl<S: Store, C: Clock> Turn<S, C> {
             ids,
             timing,
             changes,
-            leading: false,
+            led_term: None,
             copy: Snapshot::default(),
             allocator: Queue::default(),
             orchestrator: Queue::default(),
@@ -156,11 +156,11 @@ impl<S: Store, C: Clock> Turn<S, C> {
     }
 
     /// A new leader looks at everything; one that no longer leads forgets everything.
-    fn set_leading(&mut self, leads: bool) {
-        if self.leading == leads {
+    fn set_leading(&mut self, term: Option<u64>) {
+        if self.led_term == term {
             return;
         }
-        self.leading = leads;
+        self.led_term = term;
         self.forget();
         self.next_scan = Millis::ZERO;
     }
@@ -217,7 +217,7 @@ impl<S: Store, C: Clock> Turn<S, C> {
     }
 
     fn mark(&mut self, batch: &Batch) {
-        if !self.leading {
+        if self.led_term.is_none() {
             return;
         }
         match batch {

@@ -31,6 +31,15 @@ pub struct Leadership {
     pub leader: Option<(u64, String)>,
 }
 
+impl Leadership {
+    /// The term in which this manager leads. A leader's memory holds for one term: a loop that was
+    /// held up may never see that another manager has led in between.
+    #[must_use]
+    pub fn led_term(&self) -> Option<u64> {
+        self.is_leader.then_some(self.term)
+    }
+}
+
 /// Why a proposal was not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {

@@ -34,7 +34,7 @@ pub struct Dispatcher<S, C> {
     inbox: mpsc::Receiver<Message>,
     pub(super) handle: DispatcherHandle,
     changes: Cursor,
-    leading: bool,
+    led_term: Option<u64>,
     /// The state after the last batch of changes.
     pub(super) view: Snapshot,
     /// Nodes whose clocks count, of `view`.
@@ -78,7 +78,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             inbox,
             handle: handle.clone(),
             changes,
-            leading: false,
+            led_term: None,
             view: Snapshot::default(),
             managers: BTreeSet::new(),
             sessions: BTreeMap::new(),
@@ -105,7 +105,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let mut leadership = self.store.leadership();
         loop {
             let now_leads = leadership.borrow_and_update().clone();
-            self.set_leading(now_leads.is_leader, now_leads.leader.map(|(_, address)| address));
+            self.set_leading(now_leads.led_term(), now_leads.leader.map(|(_, address)| address));
             let at = self.next_timer();
             let (clock, inbox, changes) = (self.clock.clone(), &mut self.inbox, &mut self.changes);
             let cause = tokio::select! {
@@ -138,11 +138,11 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             .unwrap_or(Millis::MAX)
     }
 
-    fn set_leading(&mut self, leads: bool, leader: Option<String>) {
-        if leads == self.leading {
+    fn set_leading(&mut self, term: Option<u64>, leader: Option<String>) {
+        if self.led_term == term {
             return;
         }
-        self.leading = leads;
+        self.led_term = term;
         self.liveness = Liveness::default();
         self.clocks = Clocks::default();
         self.look_afresh();
@@ -152,9 +152,9 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.silence = Silence::default();
         self.questions.clear();
         self.said.clear();
-        self.reset_volumes(leads);
+        self.reset_volumes(term.is_some());
         self.handle.survivors.send_modify(BTreeMap::clear);
-        if leads {
+        if term.is_some() {
             self.rebuild_network_map();
             let now = self.clock.monotonic();
             let grace = grace(&self.view);
@@ -223,7 +223,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
 
     fn attach(&mut self, node: NodeId, address: String, link: Link<ManagerMessage, NodeMessage>) {
         let view = self.store.snapshot();
-        if !self.leading {
+        if self.led_term.is_none() {
             let leader = self.store.leadership().borrow().leader.clone();
             let leader = leader.map(|(_, address)| address).unwrap_or_default();
             let out = super::messages::message(Out::Redirect(v1::Redirect { leader }));
@@ -314,7 +314,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
 
     /// Marks the nodes that an event concerns: by index, whatever their number.
     fn mark(&mut self, batch: &Batch) {
-        if !self.leading {
+        if self.led_term.is_none() {
             return;
         }
         self.view = self.store.snapshot();
@@ -433,7 +433,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             }
             // Leadership may be back before the loop looks: that is a loss all the same, and the
             // nodes repeat what was dropped here only in new sessions.
-            Err(ProposeError::NotLeader { leader }) => self.set_leading(false, leader),
+            Err(ProposeError::NotLeader { leader }) => self.set_leading(None, leader),
             Err(error) => {
                 // The nodes repeat what was lost when their sessions start anew.
                 tracing::warn!(%error, "reports could not be stored, sessions start anew");
