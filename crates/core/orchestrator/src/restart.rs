@@ -50,6 +50,7 @@ pub(crate) fn decide_slot(turn: &mut Turn<'_>, slot: &SlotView<'_>) {
         };
         if is_replaced {
             turn.note("displaced", text);
+            reset_backoff(turn, slot.key, current);
         }
     } else if away::is_back(turn, slot) {
         turn.desire(current, TaskState::Shutdown);
@@ -165,6 +166,15 @@ fn count_restart(policy: &RestartPolicy, mut tally: Tally, ended: &Task, now: Ti
     tally.times.drain(..past);
     tally.resume_at = now + backoff(policy.delay.as_millis(), tally.attempts);
     tally
+}
+
+/// A task that leaves its node while it runs ends a series of failures. Else the crashes of a host
+/// would add up, and hold back a restart on the next one for minutes.
+pub(crate) fn reset_backoff(turn: &mut Turn<'_>, slot: SlotKey, leaving: &Task) {
+    let tally = turn.view.tally(turn.service.id, slot).filter(|tally| tally.attempts > 0);
+    if let Some(tally) = tally.filter(|_| leaving.status.state == TaskState::Running) {
+        turn.set_tally(slot, Some(Tally { attempts: 0, ..Tally::clone(tally) }));
+    }
 }
 
 /// The delay before the n-th restart in a row.

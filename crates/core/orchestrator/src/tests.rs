@@ -134,6 +134,22 @@ fn a_task_that_fails_in_its_preparation_is_replaced_when_its_delay_is_over() {
 }
 
 #[test]
+fn a_task_that_runs_until_its_node_is_lost_ends_the_back_off() {
+    for (state, is_reset) in [("running", true), ("starting", false)] {
+        let plan = decided(&format!(
+            "now 12:00:00
+             node a down
+             node b ready
+             service web replicas=1 delay=5s
+             tally web.1 attempts=7 resume=11:59:50
+             task web.1 @a {state} age=10s"
+        ));
+        assert!(plan.contains("create web.1"), "{plan}");
+        assert_eq!(plan.contains("tally web.1 attempts=0"), is_reset, "{plan}");
+    }
+}
+
+#[test]
 fn failures_in_a_row_wait_longer_each_time() {
     check(
         "now 12:00:00

@@ -6,6 +6,7 @@
 use types::{Task, TaskState};
 
 use crate::moves::may_have;
+use crate::restart::reset_backoff;
 use crate::slots::SlotView;
 use crate::turn::Turn;
 
@@ -16,10 +17,11 @@ pub(crate) fn decide_parted(turn: &mut Turn<'_>, slot: &SlotView<'_>, current: &
         slot.tasks.iter().filter(|task| task.is_active() && view.is_parted_from_volume(task))
     {
         any = true;
-        match task.id == current.id {
-            true => turn.replace(slot.key, task, TaskState::Ready),
-            false => turn.desire(task, TaskState::Shutdown),
-        };
+        if task.id != current.id {
+            turn.desire(task, TaskState::Shutdown);
+        } else if turn.replace(slot.key, task, TaskState::Ready) {
+            reset_backoff(turn, slot.key, task);
+        }
     }
     any
 }
