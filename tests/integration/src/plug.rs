@@ -14,7 +14,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 
 use crate::postgres::{self, Client};
-use crate::{Host, LONG, Lab, cleanup, in_namespace, wait_for, wait_until};
+use crate::{Host, LONG, Lab, cleanup, containers, in_namespace, wait_for, wait_until};
 
 /// A way to lose the database's host.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -234,6 +234,28 @@ impl<'a> Bank<'a> {
         Ok(first - since)
     }
 
+    /// Loses the holder's host for longer than a lease, and brings it back. Returns the longest
+    /// time without an answer.
+    ///
+    /// # Errors
+    /// When the database was restarted.
+    pub fn lose_holder(&mut self) -> Result<Duration> {
+        let (home, holder) = (self.home()?, self.holder()?);
+        let (tasks, since) = (containers(home)?, now());
+        holder.pull_plug()?;
+        sleep(TWO_LEASES);
+        self.first_answer(home, now())?;
+        ensure!(containers(home)? == tasks, "the database was restarted");
+        let all = self.shared.transactions().clone();
+        let answers: Vec<Duration> =
+            all.iter().filter_map(|one| one.confirmed).filter(|at| *at > since).collect();
+        holder.mend().and_then(|()| holder.start())?;
+        home.wait_for_nodes(self.lab.hosts().len(), LONG)?;
+        self.check(home, None)?;
+        let gaps = answers.windows(2).map(|pair| pair[1].saturating_sub(pair[0]));
+        gaps.max().context("no answer")
+    }
+
     /// Restores a backup that was made under load, and checks it as a copy.
     ///
     /// # Errors
@@ -335,3 +357,4 @@ fn now() -> Duration {
 }
 
 const PERIOD: Duration = Duration::from_millis(10);
+const TWO_LEASES: Duration = Duration::from_secs(30);

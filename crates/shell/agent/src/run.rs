@@ -27,6 +27,7 @@ use lifecycle::DesiredTask;
 use ports::network::Network;
 use ports::runtime::Runtime;
 use ports::{Clock, Link, LinkError, SessionDialer};
+use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use types::{Condition, NetworkMapUpdate, NodeDescription, NodeId, TaskId, TaskState, TaskStatus};
@@ -59,6 +60,7 @@ struct LocalTask {
     connected: watch::Sender<ConnectionUpdate>,
     /// Names of its volumes.
     mounted: Vec<String>,
+    isolation_stop: Option<Millis>,
 }
 
 enum Connection {
@@ -75,6 +77,8 @@ struct Session {
     heartbeat: Millis,
     next_heartbeat: Millis,
     heard: Millis,
+    /// The shortest lease of this node's tasks, at the last heartbeat.
+    lease: Option<Millis>,
     /// When the heartbeat was sent that waits for its answer.
     asked: Option<Millis>,
     /// How far this node's clock is ahead of the manager's, and by how much that may be wrong.
@@ -85,6 +89,15 @@ struct Session {
     partial: Vec<v1::Assignments>,
     /// The same of an update of the network map.
     network_map: Option<NetworkMapUpdate>,
+}
+
+impl Session {
+    /// The time at which a silent manager is given up. Two thirds of a lease are left then, to
+    /// find the next leader before tasks are stopped.
+    fn deadline(&self) -> Millis {
+        let share = self.lease.map_or(u64::MAX, |lease| lease.0 / 3);
+        Millis(self.heard.0 + share.min(self.heartbeat.0 * 3))
+    }
 }
 
 /// The agent of one node.
@@ -251,10 +264,7 @@ where
     fn next_timer(&self) -> Millis {
         let session = match &self.connection {
             Connection::Waiting { until } | Connection::Dialling { until, .. } => *until,
-            Connection::Up(session) => {
-                let silent = Millis(session.heard.0 + session.heartbeat.0 * 3);
-                session.next_heartbeat.min(silent)
-            }
+            Connection::Up(session) => session.next_heartbeat.min(session.deadline()),
         };
         session.min(self.contact.deadline())
     }
@@ -266,7 +276,7 @@ where
             Connection::Waiting { until } if *until <= now => self.dial(now),
             Connection::Dialling { until, .. } if *until <= now => self.hang_up("no answer"),
             Connection::Up(session) => {
-                if Millis(session.heard.0 + session.heartbeat.0 * 3) <= now {
+                if session.deadline() <= now {
                     return self.hang_up("the manager is silent");
                 }
                 if session.next_heartbeat <= now {
@@ -301,6 +311,7 @@ where
                     heartbeat,
                     next_heartbeat: Millis(now.0 + beat_period(heartbeat).0),
                     heard: now,
+                    lease: None,
                     asked: None,
                     ahead: None,
                     inventory_due: true,
@@ -347,8 +358,9 @@ where
 
     fn send(&mut self, out: Out) {
         let message = NodeMessage { message: Some(out) };
+        // A closed session ends when it has been read: its last message may name the leader.
         if let Connection::Up(session) = &self.connection
-            && session.link.tx.try_send(message).is_err()
+            && let Err(TrySendError::Full(_)) = session.link.tx.try_send(message)
         {
             self.hang_up("the manager does not take messages");
         }

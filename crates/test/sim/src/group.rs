@@ -147,6 +147,13 @@ impl Group {
         inner.lead();
     }
 
+    /// The leader is replaced and elected again, faster than any loop looks.
+    pub(crate) fn skip_term(&self) {
+        let mut inner = self.lock();
+        inner.term += 2;
+        inner.tell();
+    }
+
     async fn tick(self) {
         loop {
             sleep(TICK).await;

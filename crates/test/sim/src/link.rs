@@ -27,6 +27,8 @@ struct Inner {
     managers: BTreeMap<usize, DispatcherHandle>,
     /// Open links by host and manager.
     open: Vec<(usize, usize, AbortHandle)>,
+    /// The last manager that each host has dialled.
+    dialled: BTreeMap<usize, usize>,
     random: IdSource,
     /// Of each host; those of the managers come first.
     gates: Vec<Gate>,
@@ -40,7 +42,7 @@ pub(crate) struct Net {
 impl Net {
     pub(crate) fn new(random: IdSource, gates: Vec<Gate>) -> Self {
         let (cut, managers, open) = (BTreeSet::new(), BTreeMap::new(), Vec::new());
-        let inner = Inner { cut, managers, open, random, gates };
+        let inner = Inner { cut, managers, open, dialled: BTreeMap::new(), random, gates };
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
 
@@ -72,6 +74,10 @@ impl Net {
     /// A host's daemon has died: its links end.
     pub(crate) fn close_host(&self, host: usize) {
         self.lock().close(|(other, _)| other == host);
+    }
+
+    pub(crate) fn last_dialled(&self, host: usize) -> Option<usize> {
+        self.lock().dialled.get(&host).copied()
     }
 
     /// Nothing gets through: the line is cut, or one of the ends stands still.
@@ -152,6 +158,7 @@ impl SessionDialer<NodeMessage, ManagerMessage> for Dialer {
             || LinkError::Unreachable { address: address.to_owned(), problem: "no answer".into() };
         let number = address.trim_start_matches("manager-").trim_end_matches(":2377");
         let manager: usize = number.parse().map_err(|_| unreachable())?;
+        self.net.lock().dialled.insert(self.host, manager);
         // The kernel takes the connection, but nobody answers on it.
         self.net.gate(manager).pass().await;
         let handle = {
@@ -171,6 +178,8 @@ impl SessionDialer<NodeMessage, ManagerMessage> for Dialer {
             inner.open.push((self.host, manager, down.abort_handle()));
         }
         handle.attach(self.node, format!("10.0.0.{}", self.host + 1), manager_end).await;
+        // A follower's redirect and the end of its link may be there before the node has spoken.
+        sleep(self.net.delay()).await;
         Ok(node_end)
     }
 }

@@ -348,6 +348,14 @@ impl World {
         }
     }
 
+    /// Heartbeat and grace as users have them; this world's own are shorter.
+    async fn use_default_timing(&self) {
+        let (expect, spec) =
+            (self.group.committed().cluster().map(|one| one.meta.spec_version), Box::default());
+        let change = Change::UpdateCluster { expect: expect.expect("it was founded"), spec };
+        assert!(self.write(change).await, "nothing has failed yet");
+    }
+
     async fn play(&mut self) -> Result<(), String> {
         let end = Millis(self.clock.monotonic().0 + self.plan.chaos.0);
         while self.clock.monotonic() < end {

@@ -16,3 +16,13 @@ fn a_leader_that_is_elected_again_at_once_loses_no_report() {
 fn a_port_more_is_told_at_once_though_no_task_changes() {
     scenes::a_port_more_is_told_at_once_though_no_task_changes();
 }
+
+#[test]
+fn a_leader_forgets_the_silences_of_an_earlier_term() {
+    scenes::a_leader_forgets_the_silences_of_an_earlier_term();
+}
+
+#[test]
+fn a_node_with_a_lease_finds_the_next_leader_within_half_of_it() {
+    scenes::a_node_with_a_lease_finds_the_next_leader_within_half_of_it();
+}

@@ -1,6 +1,7 @@
 //! PostgreSQL under load loses its host, moves, and is restored.
 //!
-//! `SHOAL_ROUNDS=50` loses the host that often, in each of the ways in turn.
+//! `SHOAL_ROUNDS=50` loses the host that often, in each of the ways in turn, and the holder
+//! after each cut.
 
 use integration::{Bank, Loss, joined};
 
@@ -21,6 +22,9 @@ fn a_database_survives_the_plug() {
     for loss in losses.into_iter().cycle().take(rounds) {
         let took = bank.lose(loss).unwrap_or_else(|error| panic!("{loss:?}: {error:#}"));
         println!("{loss:?}: first answer after {took:.1?}");
+        if loss == Loss::Cut {
+            println!("Holder: no answer for {:.2?} at most", bank.lose_holder().unwrap());
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use base::Millis;
 use ports::network::Network;
 use ports::runtime::Runtime;
 use ports::{Clock, SessionDialer};
+use types::volume_policy::LEASE;
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
@@ -23,8 +24,9 @@ where
 {
     /// Sends a heartbeat, and the next one a period later.
     pub(super) fn beat(&mut self) {
-        let now = self.node.clock.monotonic();
+        let (now, lease) = (self.node.clock.monotonic(), self.shortest_lease());
         let Connection::Up(session) = &mut self.connection else { return };
+        session.lease = lease;
         session.next_heartbeat = Millis(now.0 + beat_period(session.heartbeat).0);
         // Answers come in order: it is the oldest question that the next one belongs to.
         session.asked.get_or_insert(now);
@@ -37,6 +39,12 @@ where
             paths: self.contact.links.bad.borrow().iter().map(Into::into).collect(),
         };
         self.send(Out::Heartbeat(beat));
+    }
+
+    fn shortest_lease(&self) -> Option<Millis> {
+        let live = self.tasks.values().filter(|task| !task.status.state.is_terminal());
+        let of_volumes = self.volumes.has_lease(self.node_id).then_some(LEASE);
+        live.filter_map(|task| task.isolation_stop).chain(of_volumes).min()
     }
 
     /// Reads the manager's clock off the answer to a heartbeat.

@@ -121,7 +121,7 @@ where
             }
         };
         let volumes = self.volumes_of(service, &spec, assignment);
-        let mounted = volumes.mounted.clone();
+        let (mounted, isolation_stop) = (volumes.mounted.clone(), spec.container.isolation_stop());
         let wanted = wanted_of(assignment.desired);
         let (tx, rx) = watch::channel(wanted);
         // What it refers to came before it, in this session or in the one to come.
@@ -150,8 +150,9 @@ where
             }
             .run(),
         );
+        let (wanted, connected) = (tx, connect);
         self.tasks
-            .insert(id, LocalTask { stored, status, wanted: tx, connected: connect, mounted });
+            .insert(id, LocalTask { stored, status, wanted, connected, mounted, isolation_stop });
     }
 }
 

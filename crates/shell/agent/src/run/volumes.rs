@@ -11,7 +11,7 @@ use ports::runtime::Runtime;
 use ports::volumes::{BackupKeys, HolderAnswer, VolumeOrder};
 use ports::{Clock, SessionDialer};
 use tokio::sync::watch;
-use types::{MountKind, NodeVolumes, Secret, ServiceId, TaskSpec, VolumeId, VolumePolicy};
+use types::{MountKind, NodeId, NodeVolumes, Secret, ServiceId, TaskSpec, VolumeId, VolumePolicy};
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 
@@ -70,6 +70,12 @@ impl Volumes {
 
     pub(super) fn forget_sent(&mut self) {
         (self.sent, self.may_differ) = (None, true);
+    }
+
+    /// `true` if the node is the home of a volume whose tasks run on a lease.
+    pub(super) fn has_lease(&self, node: NodeId) -> bool {
+        let orders = self.orders.borrow();
+        orders.iter().any(|order| order.volume.home == Some(node) && order.volume.is_leased())
     }
 
     pub(super) fn take_leases(&mut self, answer: &v1::HeartbeatAck) {
@@ -165,13 +171,10 @@ where
             self.stored.volumes = forms;
             self.db.write(&Batch { node: Some(self.stored.clone()), ..Batch::default() })?;
         }
-        // A task may wait for its first lease.
-        let is_leased = orders
-            .iter()
-            .any(|order| order.volume.home == Some(self.node_id) && order.volume.is_leased());
         self.volumes.orders.send_replace(orders);
         self.volumes.may_differ = true;
-        if is_leased {
+        // A task may wait for its first lease.
+        if self.volumes.has_lease(self.node_id) {
             self.beat();
         }
         Ok(())

@@ -3,9 +3,10 @@
 //! In the library and not among its tests: all loops of the daemon would be compiled once more.
 
 use state::Change;
-use types::{EndpointSpec, PortSpec, ServiceSpec};
+use types::{EndpointSpec, PortSpec, ServiceSpec, wishes};
 
 use super::users::spec;
+use super::volumes::Lines;
 use super::*;
 
 async fn create(world: &mut World, replicas: u64) -> ServiceId {
@@ -61,6 +62,54 @@ pub fn a_leader_that_is_elected_again_at_once_loses_no_report() {
             assert_eq!(world.settle().await, Ok(()), "stopped after {offset} ms");
         }
     });
+}
+
+/// The node may have spoken to the leader in between, and got a lease from it.
+pub fn a_leader_forgets_the_silences_of_an_earlier_term() {
+    in_virtual_time(async {
+        let mut world = World::new(Plan::new(4)).await;
+        world.use_default_timing().await;
+        sleep(Duration::from_secs(5)).await;
+        world.cut(4, true);
+        sleep(Duration::from_secs(10)).await;
+        world.group.skip_term();
+        for is_lost in [false, true] {
+            sleep(Duration::from_secs(10)).await;
+            let view = world.group.committed();
+            assert_eq!(view.node(world.hosts[4].node).map(|node| node.is_lost()), Some(is_lost));
+        }
+    });
+}
+
+/// Of a copied volume whose holder may be the leader, and of `--isolation-stop`. Half of the lease
+/// is left for a busy node, or for another manager that hangs.
+pub fn a_node_with_a_lease_finds_the_next_leader_within_half_of_it() {
+    let mut checked = [0, 0];
+    for seed in 0..24 {
+        in_virtual_time(async {
+            let (mut world, mut lines) =
+                (World::new(Plan::of_volumes(seed)).await, Lines::default());
+            world.use_default_timing().await;
+            if seed % 2 == 0 {
+                world.create_database().await;
+            } else {
+                let mut spec = spec("ledger".into(), 1, "app:1");
+                spec.task.container.labels.insert(wishes::ISOLATION_STOP.into(), "15s".into());
+                let (id, spec) = (ServiceId(world.random.mint()), Arc::new(spec));
+                assert!(world.write(Change::CreateService { id, spec }).await);
+            }
+            assert_eq!(world.pass(&mut lines, 300).await, Ok(()));
+            let old = world.group.leader().expect("calm");
+            let Some((host, _)) = world.seen().0.pop().filter(|(host, _)| *host != old) else {
+                return;
+            };
+            world.stop(old, Some(Millis::MAX));
+            assert_eq!(world.pass(&mut lines, 75).await, Ok(()));
+            assert_eq!(world.net.last_dialled(host), world.group.leader(), "seed {seed}");
+            checked[seed as usize % 2] += 1;
+        });
+    }
+    assert!(checked.iter().all(|count| *count >= 4), "{checked:?}");
 }
 
 /// Checks that a published port is told to the nodes by itself: no task changes with it, and

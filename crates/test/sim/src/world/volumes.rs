@@ -12,13 +12,16 @@ const STEP: Millis = Millis(100);
 
 /// The lines between keepers, which fail apart from those to the managers.
 #[derive(Default)]
-struct Lines {
+pub(super) struct Lines {
     under_way: Vec<(Millis, Message)>,
     cut_until: std::collections::BTreeMap<NodeId, Millis>,
 }
 
 impl World {
     pub(super) async fn play_volumes(&mut self) -> Result<(), String> {
+        if self.plan.seed.is_multiple_of(3) {
+            self.use_default_timing().await;
+        }
         self.create_database().await;
         let (mut lines, end) =
             (Lines::default(), Millis(self.clock.monotonic().0 + self.plan.chaos.0));
@@ -43,7 +46,7 @@ impl World {
         Err("the database does not come to run with whole copies and a quiet log".into())
     }
 
-    async fn create_database(&mut self) {
+    pub(super) async fn create_database(&mut self) {
         let labels = [("shoal.copies", "1"), ("shoal.max-loss", "15s")]
             .map(|(key, value)| (key.to_owned(), value.to_owned()));
         let volume = Some(VolumeOptions { labels: labels.into(), ..VolumeOptions::default() });
@@ -61,7 +64,7 @@ impl World {
         {}
     }
 
-    async fn pass(&mut self, lines: &mut Lines, steps: u64) -> Result<(), String> {
+    pub(super) async fn pass(&mut self, lines: &mut Lines, steps: u64) -> Result<(), String> {
         for _ in 0..steps {
             sleep(STEP.as_duration()).await;
             let now = self.clock.monotonic();
