@@ -11,14 +11,13 @@ use runtime::ContainerRuntime;
 use types::{ContainerSpec, Healthcheck};
 
 use crate::containers::{BUSYBOX, Bundle, config};
+use crate::cpu::{children_ms, cpu_ms};
 use crate::figure::{Figure, MEBI};
 
 const CONTAINERS: u64 = 20;
 const SECONDS: u64 = 20;
 /// Of the peer's commands.
 const COMMANDS: u64 = 50;
-/// `sysconf(_SC_CLK_TCK)` of every architecture of Linux.
-const TICKS_PER_SECOND: f64 = 100.0;
 
 /// CPU time of one check, and memory of the process that makes it.
 pub(crate) async fn measure(
@@ -92,14 +91,6 @@ async fn shims(runtime: &ContainerRuntime) -> Result<Vec<u32>> {
     Ok(shims)
 }
 
-/// Milliseconds of a process and of the children that it has waited for: proc(5).
-fn cpu_ms(pid: u32) -> Result<f64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let (_, fields) = stat.rsplit_once(')').context("no name in stat")?;
-    let ticks = fields.split_whitespace().skip(11).take(4).map(str::parse::<f64>);
-    Ok(ticks.sum::<Result<f64, _>>()? * 1e3 / TICKS_PER_SECOND)
-}
-
 /// Bytes, with its share of what it has in common with others.
 fn own_memory(pid: u32) -> Result<f64> {
     let rollup = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup"))?;
@@ -118,13 +109,4 @@ fn runc_exec(bundle: &Bundle) -> Result<f64> {
     let taken = children_ms()? - before;
     bundle.runc(&["delete", "--force", &id], None)?;
     Ok(taken / COMMANDS as f64)
-}
-
-/// Of those alone that this process has waited for.
-fn children_ms() -> Result<f64> {
-    use nix::sys::resource::{UsageWho, getrusage};
-    let usage = getrusage(UsageWho::RUSAGE_CHILDREN)?;
-    let ms =
-        |time: nix::sys::time::TimeVal| time.tv_sec() as f64 * 1e3 + time.tv_usec() as f64 / 1e3;
-    Ok(ms(usage.user_time()) + ms(usage.system_time()))
 }

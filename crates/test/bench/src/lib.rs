@@ -8,6 +8,7 @@ pub mod api;
 pub mod build;
 mod checks;
 pub mod containers;
+mod cpu;
 pub mod create;
 pub mod dns;
 mod docker;

@@ -3,11 +3,16 @@
 //! Owns: the sizes, and what is timed. Does not know: how the data is checked.
 //! Invariant: a time counts only if no transaction is missing that Shoal says is there.
 
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use integration::{Bank, Host, Loss, joined};
+use types::VolumePolicy;
 
+use crate::cpu::{children_ms, cpu_ms};
+use crate::docker::installed;
 use crate::figure::{Figure, median};
 
 /// 1 GB.
@@ -15,6 +20,8 @@ const ACCOUNTS: usize = 1_000_000;
 
 /// Of rounds that are watched, for each move and loss.
 const WATCH: Duration = Duration::from_secs(120);
+/// Of the daemons before the volume has a copy.
+const BASELINE: Duration = Duration::from_secs(60);
 
 /// `rounds` moves and losses.
 ///
@@ -22,43 +29,43 @@ const WATCH: Duration = Duration::from_secs(120);
 /// When data is missing, or the database does not come back.
 pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let lab = joined(3, 0)?;
+    let mut bank = Bank::open(&lab, ACCOUNTS, &[])?;
+    let baseline = cpu_shares(lab.hosts(), BASELINE)?;
     let target = format!("shoal.backup={}/backups", lab.folder().display());
-    let mut bank = Bank::open(&lab, ACCOUNTS, &["shoal.copies=1", &target])?;
-    let mut figures = Vec::new();
-    let mut add = |name: &str, unit, ours, rounds| {
-        let name = format!("PostgreSQL, 1 GB, 100 tx/s: {name}");
-        figures.push(Figure { name, unit, ours, peer: None, rounds });
-    };
+    bank.set_labels(&["shoal.copies=1", &target])?;
     let (home, holder) = (bank.home()?, bank.holder()?);
-    let is_idle = |host: &&Host| ![home.name(), holder.name()].contains(&host.name());
-    let third = lab.hosts().iter().find(is_idle).context("no third host")?;
-    let (seen, began) = (pauses(home).len(), Instant::now());
-    let before = [
-        ("home", home, cpu(home)?),
-        ("holder", holder, cpu(holder)?),
-        ("third manager", third, cpu(third)?),
-    ];
-    std::thread::sleep(WATCH * u32::try_from(rounds)?);
-    for (role, host, before) in before {
-        let share = (cpu(host)? - before) / began.elapsed().as_secs_f64();
-        add(&format!("whole daemon of the {role}"), "% of a core", share * 100.0, 1);
+    let seen = pauses(home).len();
+    let shares = cpu_shares(lab.hosts(), WATCH * u32::try_from(rounds)?)?;
+    let mut figures = of_pauses(pauses(home).split_off(seen))?;
+    let mut both = 0.0;
+    for (role, host) in [("home", home), ("holder", holder)] {
+        let at = lab.hosts().iter().position(|one| one.name() == host.name()).context("no host")?;
+        let added = shares[at] - baseline[at];
+        figures.push(figure(&format!("whole daemon of the {role}"), SHARE, shares[at], 1));
+        figures.push(figure(&format!("copying, on the {role}"), SHARE, added, 1));
+        both += added;
     }
-    let mut pauses = pauses(home).split_off(seen);
-    pauses.sort_by(f64::total_cmp);
-    let p99 = pauses.get(pauses.len() * 99 / 100).context("no round was made")?;
-    add("pause of a round, p50", "ms", median(&pauses), pauses.len());
-    add("pause of a round, p99", "ms", *p99, pauses.len());
-    let before = cpu(home)?;
-    home.shoal(&["volume", "backup", "data"])?.ok()?;
-    add("first backup, with its WAL", "s of CPU", cpu(home)? - before, 1);
+    let data = home.data_dir().join("volumes/data/_data");
+    let peer = installed("rsync").map(|_| rsync_share(&data, lab.folder())).transpose()?;
+    figures.push(Figure { peer, ..figure("copying, on both", SHARE, both, 1) });
+    figures.push(backup(home, &data, lab.folder())?);
     let (mut moves, mut losses) = (Vec::new(), Vec::new());
+    // Else the first move waits for the disk behind the gigabytes of both backups.
+    nix::unistd::sync();
     for _ in 0..rounds {
         moves.push(bank.move_to(bank.holder()?)?.as_secs_f64());
         losses.push(bank.lose(Loss::Plug)?.as_secs_f64());
     }
-    add("no answer during a move", "s", median(&moves), rounds);
-    add("first answer after the plug", "s", median(&losses), rounds);
+    for (name, times) in [("no answer in a move", moves), ("answer after the plug", losses)] {
+        let longest = times.iter().copied().fold(0.0, f64::max);
+        figures.push(figure(&format!("{name}, p50"), "s", median(&times), rounds));
+        figures.push(figure(&format!("{name}, max"), "s", longest, rounds));
+    }
     Ok(figures)
+}
+
+fn figure(name: &str, unit: &'static str, ours: f64, rounds: usize) -> Figure {
+    Figure { name: format!("PostgreSQL, 1 GB, 100 tx/s: {name}"), unit, ours, peer: None, rounds }
 }
 
 /// Of all rounds that the daemon has logged.
@@ -67,9 +74,73 @@ fn pauses(host: &Host) -> Vec<f64> {
     log.split("pause_ms=").skip(1).filter_map(|rest| rest.split(' ').next()?.parse().ok()).collect()
 }
 
-/// Seconds that the daemon has used.
-fn cpu(host: &Host) -> Result<f64> {
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", host.pid()?))?;
-    let ticks = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
-    Ok(ticks.map(str::parse::<f64>).sum::<Result<f64, _>>()? / 100.0)
+fn of_pauses(mut pauses: Vec<f64>) -> Result<Vec<Figure>> {
+    pauses.sort_by(f64::total_cmp);
+    let p99 = pauses.get(pauses.len() * 99 / 100).context("no round was made")?;
+    Ok(vec![
+        figure("pause of a round, p50", "ms", median(&pauses), pauses.len()),
+        figure("pause of a round, p99", "ms", *p99, pauses.len()),
+    ])
 }
+
+fn daemon_ms(host: &Host) -> Result<f64> {
+    cpu_ms(host.pid()?)
+}
+
+fn share(cpu_ms: f64, time: Duration) -> f64 {
+    cpu_ms / time.as_secs_f64() / 10.0
+}
+
+/// Watches the daemons for so long.
+fn cpu_shares(hosts: &[Host], time: Duration) -> Result<Vec<f64>> {
+    let before = hosts.iter().map(daemon_ms).collect::<Result<Vec<_>>>()?;
+    let begun = Instant::now();
+    std::thread::sleep(time);
+    let one = |(host, before)| Ok(share(daemon_ms(host)? - before, begun.elapsed()));
+    hosts.iter().zip(before).map(one).collect()
+}
+
+/// Of both ends of an rsync in each period of rounds, with the deltas that it sends to another
+/// host. It neither encrypts nor sees one moment.
+fn rsync_share(data: &Path, scratch: &Path) -> Result<(f64, &'static str)> {
+    let period = VolumePolicy::default().round_period().as_duration();
+    let mut rsync = Command::new("rsync");
+    rsync.args(["-a", "--delete", "--inplace", "--no-whole-file"]).arg(data).arg(scratch);
+    peer_ms(&mut rsync, RSYNC_VANISHED)?;
+    std::thread::sleep(period);
+    let taken = peer_ms(&mut rsync, RSYNC_VANISHED)?;
+    std::fs::remove_dir_all(scratch.join("_data"))?;
+    Ok((share(taken, period), "rsync"))
+}
+
+fn backup(home: &Host, data: &Path, scratch: &Path) -> Result<Figure> {
+    let before = daemon_ms(home)?;
+    home.shoal(&["volume", "backup", "data"])?.ok()?;
+    let ours =
+        figure("first backup, with its WAL", "s of CPU", (daemon_ms(home)? - before) / 1e3, 1);
+    let Some(program) = installed("restic") else { return Ok(ours) };
+    let restic = || {
+        let mut restic = Command::new(&program);
+        restic
+            .env("RESTIC_PASSWORD", "bench")
+            .args(["--no-cache", "-r"])
+            .arg(scratch.join("restic"));
+        restic
+    };
+    peer_ms(restic().arg("init"), 0)?;
+    let taken = peer_ms(restic().arg("backup").arg(data), RESTIC_VANISHED)?;
+    Ok(Figure { peer: Some((taken / 1e3, "restic")), ..ours })
+}
+
+fn peer_ms(command: &mut Command, harmless_code: i32) -> Result<f64> {
+    let before = children_ms()?;
+    let status = command.stdout(Stdio::null()).status()?;
+    ensure!(status.success() || status.code() == Some(harmless_code), "{command:?}: {status}");
+    Ok(children_ms()? - before)
+}
+
+const SHARE: &str = "% of a core";
+
+/// Exit codes after a file has gone during the run, as a database's log files do.
+const RSYNC_VANISHED: i32 = 24;
+const RESTIC_VANISHED: i32 = 3;

@@ -159,12 +159,7 @@ impl Node {
 
     /// Its own time and the kernel's in its name.
     pub(super) fn cpu_seconds(&self) -> Result<f64> {
-        let text = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id()))?;
-        let (_, rest) = text.rsplit_once(") ").context("no process state")?;
-        let fields: Vec<&str> = rest.split(' ').collect();
-        let ticks = |at: usize| fields.get(at).and_then(|text| text.parse::<f64>().ok());
-        let (user, system) = ticks(11).zip(ticks(12)).context("no times")?;
-        Ok((user + system) / TICKS_PER_SECOND)
+        Ok(crate::cpu::cpu_ms(self.child.id())? / 1e3)
     }
 
     pub(super) fn memory_kib(&self) -> Result<f64> {
@@ -247,4 +242,3 @@ pub(super) fn inner(number: u8) -> Ipv4Addr {
 
 const PORT: u16 = 51_900;
 pub(super) const MTU: u16 = 1440;
-const TICKS_PER_SECOND: f64 = 100.0;

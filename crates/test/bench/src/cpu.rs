@@ -1,0 +1,25 @@
+//! CPU time of other processes.
+//!
+//! Owns: reading it. Does not know: what they do.
+//! Invariant: the kernel's time in their name counts too.
+
+use anyhow::{Context, Result};
+
+const TICKS_PER_SECOND: f64 = 100.0;
+
+/// Milliseconds of a process and of the children that it has waited for: proc(5).
+pub(crate) fn cpu_ms(pid: u32) -> Result<f64> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    let (_, fields) = stat.rsplit_once(')').context("no name in stat")?;
+    let ticks = fields.split_whitespace().skip(11).take(4).map(str::parse::<f64>);
+    Ok(ticks.sum::<Result<f64, _>>()? * 1e3 / TICKS_PER_SECOND)
+}
+
+/// Of those alone that this process has waited for.
+pub(crate) fn children_ms() -> Result<f64> {
+    use nix::sys::resource::{UsageWho, getrusage};
+    let usage = getrusage(UsageWho::RUSAGE_CHILDREN)?;
+    let ms =
+        |time: nix::sys::time::TimeVal| time.tv_sec() as f64 * 1e3 + time.tv_usec() as f64 / 1e3;
+    Ok(ms(usage.user_time()) + ms(usage.system_time()))
+}
