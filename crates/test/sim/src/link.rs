@@ -27,8 +27,8 @@ struct Inner {
     managers: BTreeMap<usize, DispatcherHandle>,
     /// Open links by host and manager.
     open: Vec<(usize, usize, AbortHandle)>,
-    /// The last manager that each host has dialled.
-    dialled: BTreeMap<usize, usize>,
+    /// The managers that each host has dialled.
+    dialled: BTreeMap<usize, Vec<usize>>,
     random: IdSource,
     /// Of each host; those of the managers come first.
     gates: Vec<Gate>,
@@ -76,8 +76,9 @@ impl Net {
         self.lock().close(|(other, _)| other == host);
     }
 
-    pub(crate) fn last_dialled(&self, host: usize) -> Option<usize> {
-        self.lock().dialled.get(&host).copied()
+    /// The managers that the host has dialled since the last call.
+    pub(crate) fn take_dialled(&self, host: usize) -> Vec<usize> {
+        self.lock().dialled.remove(&host).unwrap_or_default()
     }
 
     /// Nothing gets through: the line is cut, or one of the ends stands still.
@@ -158,7 +159,7 @@ impl SessionDialer<NodeMessage, ManagerMessage> for Dialer {
             || LinkError::Unreachable { address: address.to_owned(), problem: "no answer".into() };
         let number = address.trim_start_matches("manager-").trim_end_matches(":2377");
         let manager: usize = number.parse().map_err(|_| unreachable())?;
-        self.net.lock().dialled.insert(self.host, manager);
+        self.net.lock().dialled.entry(self.host).or_default().push(manager);
         // The kernel takes the connection, but nobody answers on it.
         self.net.gate(manager).pass().await;
         let handle = {

@@ -87,8 +87,8 @@ pub fn a_node_with_a_lease_finds_the_next_leader_within_half_of_it() {
     let mut checked = [0, 0];
     for seed in 0..24 {
         in_virtual_time(async {
-            let (mut world, mut lines) =
-                (World::new(Plan::of_volumes(seed)).await, Lines::default());
+            let plan = Plan { managers: 5, ..Plan::of_volumes(seed) };
+            let (mut world, mut lines) = (World::new(plan).await, Lines::default());
             world.use_default_timing().await;
             if seed % 2 == 0 {
                 world.create_database().await;
@@ -104,8 +104,11 @@ pub fn a_node_with_a_lease_finds_the_next_leader_within_half_of_it() {
                 return;
             };
             world.stop(old, Some(Millis::MAX));
+            world.net.take_dialled(host);
             assert_eq!(world.pass(&mut lines, 75).await, Ok(()));
-            assert_eq!(world.net.last_dialled(host), world.group.leader(), "seed {seed}");
+            let dialled = world.net.take_dialled(host);
+            assert_eq!(dialled.last().copied(), world.group.leader(), "seed {seed}");
+            assert!(dialled.len() <= 2, "seed {seed}: a redirect was lost: {dialled:?}");
             checked[seed as usize % 2] += 1;
         });
     }
