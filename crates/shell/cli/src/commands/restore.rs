@@ -54,7 +54,7 @@ struct Unknown {
 }
 
 pub(super) async fn backup(daemon: &mut Daemon, args: &Backup) -> Result<(), CliError> {
-    if args.key_file.as_ref() == Some(&args.file) {
+    if args.key_file.as_deref().is_some_and(|key| resolved(key) == resolved(&args.file)) {
         return Err(CliError::usage("--key-file", "name another file than that of the backup"));
     }
     // A rename would take the place of a device.
@@ -162,6 +162,15 @@ async fn send(
     daemon.send(asked).await
 }
 
+/// One name for a file however it is spelled, also before it exists.
+fn resolved(path: &Path) -> PathBuf {
+    let in_folder = || {
+        let absolute = std::path::absolute(path).ok()?;
+        Some(absolute.parent()?.canonicalize().ok()?.join(absolute.file_name()?))
+    };
+    path.canonicalize().ok().or_else(in_folder).unwrap_or_else(|| path.to_owned())
+}
+
 fn load(path: &Path) -> Result<Vec<u8>, CliError> {
     std::fs::read(path)
         .map_err(|error| CliError::failed(format!("cannot read {}: {error}", path.display())))
@@ -170,4 +179,21 @@ fn load(path: &Path) -> Result<Vec<u8>, CliError> {
 fn save(path: &Path, bytes: &[u8]) -> Result<(), CliError> {
     pki::write_atomic(path, bytes, 0o600)
         .map_err(|error| CliError::failed(base::chain(&error).to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_file_is_known_under_each_of_its_names() {
+        let dir = tempfile::tempdir().unwrap();
+        let name = |path: &str| resolved(&dir.path().join(path));
+        std::os::unix::fs::symlink(".", dir.path().join("here")).unwrap();
+        assert_eq!(name("here/./key"), name("key"));
+        std::fs::write(name("key"), "").unwrap();
+        std::os::unix::fs::symlink("key", dir.path().join("link")).unwrap();
+        assert_eq!(name("link"), name("key"));
+        assert_ne!(name("file"), name("key"));
+    }
 }
