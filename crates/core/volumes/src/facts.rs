@@ -19,6 +19,7 @@ const GATHERING: Millis = Millis::from_secs(5);
 
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
+    /// Without a break: a leader that was held up counts anew.
     pub leads_since: Millis,
     /// The last message of each node.
     pub heard: BTreeMap<NodeId, Millis>,

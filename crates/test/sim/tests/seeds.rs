@@ -56,3 +56,9 @@ fn volumes_never_have_two_writers() {
     println!("{failovers} failovers, {moves} moves");
     assert!(failovers >= 12 && moves >= 6, "too little has happened");
 }
+
+/// The leader is stopped, and is elected again before its loops hear that another one has led.
+#[test]
+fn a_leader_that_was_held_up_does_not_fail_over_on_old_silences() {
+    assert_eq!(run(Plan::of_volumes(69)).violation, None);
+}

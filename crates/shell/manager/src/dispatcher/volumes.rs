@@ -143,6 +143,11 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             return Vec::new();
         }
         let known = self.handle.volumes.clone();
+        // Another manager may have led and given leases while this loop was held up, and the news
+        // of a new term may still be on its way.
+        if self.volumes.is_due(Millis(monotonic.0.saturating_sub(CONFIRMATION_MAX.0))) {
+            known.send_modify(|facts| facts.leads_since = monotonic);
+        }
         let facts = known.borrow();
         let input = Input { view, facts: &facts, now: self.clock.now(), monotonic };
         let (mut atoms, orders) = (volumes::decide(input, &mut self.volumes.memory), orders(input));
