@@ -350,10 +350,11 @@ impl World {
 
     /// Heartbeat and grace as users have them; this world's own are shorter.
     async fn use_default_timing(&self) {
-        let (expect, spec) =
-            (self.group.committed().cluster().map(|one| one.meta.spec_version), Box::default());
-        let change = Change::UpdateCluster { expect: expect.expect("it was founded"), spec };
-        assert!(self.write(change).await, "nothing has failed yet");
+        let is_short = |cluster: &Arc<Cluster>| cluster.spec != ClusterSpec::default();
+        while let Some(cluster) = self.group.committed().cluster().cloned().filter(is_short) {
+            let expect = cluster.meta.spec_version;
+            self.write(Change::UpdateCluster { expect, spec: Box::default() }).await;
+        }
     }
 
     async fn play(&mut self) -> Result<(), String> {
