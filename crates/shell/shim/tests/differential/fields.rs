@@ -151,7 +151,7 @@ fn tmpfs(config: &mut Config, target: &str, options: &str) {
     });
 }
 
-fn limit(config: &mut Config, kind: &str, soft: u64, hard: u64) {
+pub(crate) fn limit(config: &mut Config, kind: &str, soft: u64, hard: u64) {
     config.process.rlimits.push(Rlimit { kind: kind.into(), soft, hard });
 }
 
@@ -460,7 +460,8 @@ pub(crate) const JOINING: &[(&str, Change)] = &[
     ("user", |c| user(c, 1_000, 1_001, &[5])),
     ("capabilities", |c| capabilities(c, &["CAP_KILL"])),
     ("cwd", |c| c.process.cwd = "/tmp".into()),
-    ("limits", |c| limit(c, "RLIMIT_NOFILE", 64, 128)),
+    // `RLIMIT_NOFILE` has a test of its own, without `runc exec`.
+    ("limits", |c| limit(c, "RLIMIT_NPROC", 700, 800)),
     ("privileges", |c| c.process.no_new_privileges = true),
     ("terminal", |c| {
         c.process.terminal = true;

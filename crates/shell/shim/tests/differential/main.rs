@@ -27,6 +27,7 @@ const TESTS: &[Test] = &[
     ("every_field_alone_has_runcs_effect", every_field_alone),
     ("generated_configurations_are_as_with_runc", generated),
     ("a_joining_program_is_as_with_runc", joining),
+    ("a_joining_program_has_its_limit_of_open_files", joining_with_open_files),
 ];
 
 /// Lines that differ for a reason: where they begin, and the reason.
@@ -147,4 +148,14 @@ fn joining() {
         cases += 1;
     }
     report(&failures, cases);
+}
+
+/// runc 1.1.5 is no reference here: `runc exec` sets the limit from outside, and races with
+/// Go's runtime, which raises it (opencontainers/runc, pull request 4265).
+fn joining_with_open_files() {
+    let mut config = plain();
+    fields::limit(&mut config, "RLIMIT_NOFILE", 64, 128);
+    let facts = Bundle::new(config).join(Runtime::Ours).unwrap();
+    let limit = facts.lines().find(|line| line.starts_with("limit Max open files"));
+    assert_eq!(limit, Some("limit Max open files 64 128 files"));
 }
