@@ -346,7 +346,7 @@ impl<S: Store, C: Clock> Turn<S, C> {
 
     async fn propose(&mut self, now: Timestamp, atoms: Vec<ChangeSet>) {
         let proposal = Proposal::new(now, atoms);
-        match self.store.propose(proposal).await {
+        match self.store.propose_in(self.led_term, proposal).await {
             Ok(applied) => {
                 let refused = applied.results.iter().filter(|result| result.is_err()).count();
                 if refused > 0 {

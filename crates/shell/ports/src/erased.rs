@@ -42,7 +42,8 @@ type Proposed<T> = Result<T, ProposeError>;
 trait StoreObject: Send + Sync {
     fn snapshot(&self) -> Snapshot;
     fn is_whole(&self) -> bool;
-    fn propose(&self, proposal: Proposal) -> BoxFuture<'_, Proposed<Applied>>;
+    fn propose_in(&self, term: Option<u64>, proposal: Proposal)
+    -> BoxFuture<'_, Proposed<Applied>>;
     fn read_barrier(&self) -> BoxFuture<'_, Proposed<()>>;
     fn leadership(&self) -> watch::Receiver<Leadership>;
     fn watch(&self) -> Cursor;
@@ -69,8 +70,12 @@ impl<S: Store> StoreObject for S {
         Store::is_whole(self)
     }
 
-    fn propose(&self, proposal: Proposal) -> BoxFuture<'_, Proposed<Applied>> {
-        Box::pin(Store::propose(self, proposal))
+    fn propose_in(
+        &self,
+        term: Option<u64>,
+        proposal: Proposal,
+    ) -> BoxFuture<'_, Proposed<Applied>> {
+        Box::pin(Store::propose_in(self, term, proposal))
     }
 
     fn read_barrier(&self) -> BoxFuture<'_, Proposed<()>> {
@@ -128,8 +133,8 @@ impl Store for AnyStore {
         self.0.is_whole()
     }
 
-    async fn propose(&self, proposal: Proposal) -> Proposed<Applied> {
-        self.0.propose(proposal).await
+    async fn propose_in(&self, term: Option<u64>, proposal: Proposal) -> Proposed<Applied> {
+        self.0.propose_in(term, proposal).await
     }
 
     async fn read_barrier(&self) -> Proposed<()> {

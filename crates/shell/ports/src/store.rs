@@ -74,6 +74,16 @@ pub trait Store: Clone + Send + Sync + 'static {
     fn propose(
         &self,
         proposal: Proposal,
+    ) -> impl Future<Output = Result<Applied, ProposeError>> + Send {
+        self.propose_in(None, proposal)
+    }
+
+    /// The same for a decision that rests on the leader's memory of `term`: in any other term it is
+    /// refused with [`ProposeError::NotLeader`], also if this manager leads again.
+    fn propose_in(
+        &self,
+        term: Option<u64>,
+        proposal: Proposal,
     ) -> impl Future<Output = Result<Applied, ProposeError>> + Send;
 
     /// Waits until the snapshot holds everything acknowledged before the call. On the leader only.

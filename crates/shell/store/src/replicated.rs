@@ -121,7 +121,11 @@ impl Store for Replicated {
         self.store.is_whole()
     }
 
-    async fn propose(&self, proposal: Proposal) -> Result<Applied, ProposeError> {
+    async fn propose_in(
+        &self,
+        term: Option<u64>,
+        proposal: Proposal,
+    ) -> Result<Applied, ProposeError> {
         let bytes = wire::encode_proposal(&proposal);
         let room = match proposal.needs_little_room(&self.store.view()) {
             true => Room::Little,
@@ -130,7 +134,7 @@ impl Store for Replicated {
         let begun = std::time::Instant::now();
         tokio::select! {
             biased;
-            reply = self.store.propose_with(bytes, room) => {
+            reply = self.store.propose_with(bytes, room, term) => {
                 if reply.is_ok() {
                     self.store.latencies().commit.record(begun.elapsed());
                 }

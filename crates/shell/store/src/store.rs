@@ -19,6 +19,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{
     ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError,
 };
+use openraft::impls::ProgressResponder;
+use openraft::raft::ClientWriteResult;
 use openraft::storage::RaftLogStorage;
 use openraft::{Raft, ReadPolicy};
 use pki::{Divert, DivertedConnection};
@@ -40,7 +42,7 @@ use crate::machine::Machine;
 use crate::network::{Network, PROTOCOL};
 use crate::options::{Options, Tuning};
 use crate::progress::Progress;
-use crate::raft_types::{LogId, Payload, Peer, Types};
+use crate::raft_types::{Leader, LogId, Payload, Peer, Types};
 use crate::server::Server;
 use crate::snapshot::{SnapshotFile, Snapshots};
 use crate::space::{Room, Space, SpaceWatch};
@@ -314,10 +316,11 @@ impl<M: Machine> RaftStore<M> {
     /// # Errors
     /// See [`ProposeError`]; only [`ProposeError::Unknown`] leaves the outcome open.
     pub async fn propose(&self, payload: Vec<u8>) -> Result<M::Reply, ProposeError> {
-        self.propose_with(payload, Room::Plenty).await
+        self.propose_with(payload, Room::Plenty, None).await
     }
 
-    /// The same, with the room on the disk that the entry must find.
+    /// The same, with the room on the disk that the entry must find. With a `term`, the entry is
+    /// appended only while this manager leads in that term.
     ///
     /// # Errors
     /// As [`Self::propose`].
@@ -325,6 +328,7 @@ impl<M: Machine> RaftStore<M> {
         &self,
         payload: Vec<u8>,
         room: Room,
+        term: Option<u64>,
     ) -> Result<M::Reply, ProposeError> {
         let (bytes, max) = (payload.len(), PROPOSAL_BYTES_MAX);
         if bytes > max {
@@ -337,16 +341,13 @@ impl<M: Machine> RaftStore<M> {
         loop {
             self.check_writable(room, payload.len())?;
             // Unconstrained: it is handed over at the first poll, whatever else the task polls.
-            let write = self.inner.raft.client_write(Payload(payload.clone()));
-            let write = tokio::task::unconstrained(write);
+            let write = tokio::task::unconstrained(self.write(Payload(payload.clone()), term));
             let forward = match tokio::time::timeout_at(deadline, write).await {
                 Err(_) => return Err(ProposeError::Unknown),
-                Ok(Ok(response)) => {
-                    return response.data.take().ok_or(ProposeError::Unknown);
-                }
-                Ok(Err(RaftError::Fatal(_))) => return Err(self.stopped()),
-                Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => forward,
-                Ok(Err(RaftError::APIError(_))) => return Err(ProposeError::Unknown),
+                Ok(None) => return Err(self.stopped()),
+                Ok(Some(Ok(response))) => return response.data.take().ok_or(ProposeError::Unknown),
+                Ok(Some(Err(ClientWriteError::ForwardToLeader(forward)))) => forward,
+                Ok(Some(Err(_))) => return Err(ProposeError::Unknown),
             };
             // Nothing was stored: a leader is sure of itself only once a majority has answered.
             if forward.reason != ForwardReason::LeaseExpired {
@@ -358,6 +359,18 @@ impl<M: Machine> RaftStore<M> {
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(self.inner.tuning.timing.heartbeat());
         }
+    }
+
+    /// `None` when openraft has stopped. It compares the term where it appends, so no election can
+    /// come between the two.
+    async fn write(&self, payload: Payload, term: Option<u64>) -> Option<ClientWriteResult<Types>> {
+        let (responder, result) = ProgressResponder::complete_only();
+        let mut request = self.inner.raft.write(payload).responder(responder);
+        if let Some(term) = term {
+            request = request.with_leader(Leader { term, node_id: self.raft_id() });
+        }
+        request.await.ok()?;
+        result.await.ok()
     }
 
     /// Waits until the view here has everything that was answered anywhere before the call.

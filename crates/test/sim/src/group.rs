@@ -147,10 +147,13 @@ impl Group {
         inner.lead();
     }
 
-    /// The leader is replaced and elected again, faster than any loop looks.
-    pub(crate) fn skip_term(&self) {
+    /// The leader is replaced and elected again, faster than any loop looks. Its loops hear of it
+    /// after `delay`.
+    pub(crate) fn skip_term(&self, delay: Millis) {
         let mut inner = self.lock();
         inner.term += 2;
+        let leader = inner.leader.expect("a leader");
+        inner.seats[leader].deaf_for = delay;
         inner.tell();
     }
 
@@ -262,8 +265,13 @@ impl Inner {
     }
 
     /// Appends when a majority can hear the leader.
-    fn append(&mut self, seat: usize, proposal: &Proposal) -> Result<Applied, ProposeError> {
-        if self.leader != Some(seat) {
+    fn append(
+        &mut self,
+        seat: usize,
+        term: Option<u64>,
+        proposal: &Proposal,
+    ) -> Result<Applied, ProposeError> {
+        if self.leader != Some(seat) || term.is_some_and(|term| term != self.term) {
             let leader = self.leader.map(address);
             return Err(ProposeError::NotLeader { leader });
         }
@@ -298,14 +306,18 @@ impl Store for SimStore {
         Arc::clone(&self.latencies)
     }
 
-    async fn propose(&self, proposal: Proposal) -> Result<Applied, ProposeError> {
+    async fn propose_in(
+        &self,
+        term: Option<u64>,
+        proposal: Proposal,
+    ) -> Result<Applied, ProposeError> {
         let (wait, unlucky, gate) = {
             let mut inner = self.group.lock();
             let gate = inner.seats[self.seat].gate.clone();
             (2 + inner.random.below(8), inner.random.below(200) == 0, gate)
         };
         sleep(Duration::from_millis(wait)).await;
-        let applied = self.group.lock().append(self.seat, &proposal);
+        let applied = self.group.lock().append(self.seat, term, &proposal);
         // Whoever stood still when the answer came hears it late.
         gate.pass().await;
         // Now and then the answer is lost: the entry is in the log all the same.

@@ -23,6 +23,11 @@ fn a_leader_forgets_the_silences_of_an_earlier_term() {
 }
 
 #[test]
+fn decisions_of_an_earlier_term_are_not_stored() {
+    scenes::decisions_of_an_earlier_term_are_not_stored();
+}
+
+#[test]
 fn a_node_with_a_lease_finds_the_next_leader_within_half_of_it() {
     scenes::a_node_with_a_lease_finds_the_next_leader_within_half_of_it();
 }

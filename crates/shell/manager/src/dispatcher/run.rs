@@ -422,11 +422,11 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     /// Stores what the nodes said. What is refused was about something that is gone.
     async fn store_gathered(&mut self, view: &Snapshot) {
         let atoms = self.take_gathered(view);
-        if atoms.is_empty() {
+        if atoms.is_empty() || self.led_term.is_none() {
             return;
         }
         let proposal = Proposal::new(self.clock.now(), atoms);
-        match self.store.propose(proposal).await {
+        match self.store.propose_in(self.led_term, proposal).await {
             Ok(Applied { .. }) => {
                 self.volumes.undecided.clear();
                 self.settle_inventories();

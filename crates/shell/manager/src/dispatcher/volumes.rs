@@ -143,8 +143,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             return Vec::new();
         }
         let known = self.handle.volumes.clone();
-        // Another manager may have led and given leases while this loop was held up, and the news
-        // of a new term may still be on its way.
+        // A loop that was held up has heard nobody meanwhile: that is no silence of the nodes.
         if self.volumes.is_due(Millis(monotonic.0.saturating_sub(CONFIRMATION_MAX.0))) {
             known.send_modify(|facts| facts.leads_since = monotonic);
         }

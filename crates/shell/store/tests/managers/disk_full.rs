@@ -87,13 +87,13 @@ async fn a_single_manager_refuses_writes_reads_on_and_recovers_by_itself() {
     node.store().read_barrier().await.unwrap();
     assert!(node.store().halted().borrow().is_none());
     // What makes room is stored, also by a manager that was started on the full disk.
-    node.store().propose_with(b"removed=x".to_vec(), Room::Little).await.unwrap();
+    node.store().propose_with(b"removed=x".to_vec(), Room::Little, None).await.unwrap();
     node.kill().await;
     node.start(&cluster).await;
     let mut space = node.store().space();
     space.wait_for(|space| *space != Space::Enough).await.unwrap();
     assert_eq!(leader(std::slice::from_ref(&node)).await, 0);
-    node.store().propose_with(b"again=x".to_vec(), Room::Little).await.unwrap();
+    node.store().propose_with(b"again=x".to_vec(), Room::Little, None).await.unwrap();
     assert!(node.store().propose(b"full=x".to_vec()).await.is_err());
     assert_eq!(value(&node, "removed").as_deref(), Some("x"));
     small.empty();

@@ -2,9 +2,9 @@
 
 use std::io::{self, Read};
 
-use store::{ApplyHalt, Machine, Options, RaftStore};
+use store::{ApplyHalt, Machine, Options, ProposeError, RaftStore, Room};
 
-use crate::support::{Cluster, Map, propose, small_floor, value, wait};
+use crate::support::{Cluster, Map, leader, propose, small_floor, value, wait};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_manager_left_alone_shows_all_that_it_had_shown() {
@@ -45,6 +45,25 @@ async fn a_snapshot_is_written_after_as_many_entries_as_the_cluster_says() {
     assert_eq!(store.metrics().snapshot_index, 0);
     store.set_snapshot_entries(10);
     wait("a snapshot", || store.metrics().snapshot_index >= 20).await;
+    nodes[0].kill().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_proposal_of_an_earlier_term_is_refused_by_the_same_leader() {
+    let cluster = Cluster::new(small_floor());
+    let mut nodes = cluster.managers(1).await;
+    propose(&nodes, "first=x").await;
+    let earlier = nodes[0].store().leadership().borrow().term;
+    nodes[0].kill().await;
+    nodes[0].start(&cluster).await;
+    let store = nodes[leader(&nodes).await].store().clone();
+    let term = store.leadership().borrow().term;
+    assert!(term > earlier);
+
+    let refused = store.propose_with(b"earlier=x".to_vec(), Room::Plenty, Some(earlier)).await;
+    assert!(matches!(refused, Err(ProposeError::NotLeader { .. })), "{refused:?}");
+    store.propose_with(b"now=x".to_vec(), Room::Plenty, Some(term)).await.unwrap();
+    assert_eq!(store.view().values.keys().collect::<Vec<_>>(), ["first", "now"]);
     nodes[0].kill().await;
 }
 

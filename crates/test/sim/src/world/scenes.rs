@@ -72,11 +72,30 @@ pub fn a_leader_forgets_the_silences_of_an_earlier_term() {
         sleep(Duration::from_secs(5)).await;
         world.cut(4, true);
         sleep(Duration::from_secs(10)).await;
-        world.group.skip_term();
+        world.group.skip_term(Millis::ZERO);
         for is_lost in [false, true] {
             sleep(Duration::from_secs(10)).await;
             let view = world.group.committed();
             assert_eq!(view.node(world.hosts[4].node).map(|node| node.is_lost()), Some(is_lost));
+        }
+    });
+}
+
+/// The loops decide on what they knew, since the news of the term has not reached them yet.
+pub fn decisions_of_an_earlier_term_are_not_stored() {
+    in_virtual_time(async {
+        let mut world = World::new(Plan::new(4)).await;
+        world.use_default_timing().await;
+        sleep(Duration::from_secs(5)).await;
+        world.cut(4, true);
+        sleep(Duration::from_secs(5)).await;
+        world.group.skip_term(Millis::from_secs(16));
+        create(&mut world, 2).await;
+        for (seconds, is_lost, has_tasks) in [(15, false, false), (25, true, true)] {
+            sleep(Duration::from_secs(seconds)).await;
+            let view = world.group.committed();
+            assert_eq!(view.node(world.hosts[4].node).map(|node| node.is_lost()), Some(is_lost));
+            assert_eq!(view.tasks().next().is_some(), has_tasks);
         }
     });
 }
