@@ -4,6 +4,8 @@ use integration::{Answer, Host, IMAGE, Lab, SHORT, booted, containers, load_imag
 
 use crate::shared_images::run;
 
+/// Waits for the tasks, but not for the default monitor period of 5 s.
+pub(crate) const CREATE: &str = "service create -q --update-monitor 500ms";
 const SERVICES: &str = "service ls --format {{.ID}}/{{.Name}}/{{.Replicas}}/{{.Image}}/{{.Ports}}";
 
 /// A manager without tasks and a worker; the other hosts are in no cluster.
@@ -50,17 +52,17 @@ fn nodes_come_back_by_themselves_and_nothing_newer_than_the_file_ends() {
     let lab = cluster(3);
     let (manager, worker, newer) = (lab.host(1), lab.host(2), lab.host(3));
     run(manager, "secret create word /etc/passwd");
-    run(manager, &format!("service create -q --name web --secret word -p 8080:80 {IMAGE}"));
-    run(manager, &format!("service create -q --name changed {IMAGE}"));
+    run(manager, &format!("{CREATE} --name web --secret word -p 8080:80 {IMAGE}"));
+    run(manager, &format!("{CREATE} --name changed {IMAGE}"));
     backup(&lab, manager);
     save_as_windows(&lab.folder().join("key"));
     newer.join(manager, "worker").unwrap();
     run(manager, "service update -q --env-add AFTER=file changed");
     run(manager, "service scale web=3");
-    run(manager, &format!("service create -q --name later --replicas 2 {IMAGE}"));
+    run(manager, &format!("{CREATE} --name later --replicas 2 {IMAGE}"));
     let running = || [worker, newer].map(|host| containers(host).unwrap());
     let (services, before) = (run(manager, SERVICES), running());
-    run(manager, &format!("service create -q --name unwanted {IMAGE}"));
+    run(manager, &format!("{CREATE} --name unwanted {IMAGE}"));
 
     manager.kill().unwrap();
     std::fs::remove_dir_all(manager.data_dir().join("swarm")).unwrap();
@@ -92,7 +94,7 @@ fn nodes_come_back_by_themselves_and_nothing_newer_than_the_file_ends() {
 fn a_node_follows_only_one_of_two_restores() {
     let lab = cluster(4);
     let [old, worker, first, follower] = [1, 2, 3, 4].map(|number| lab.host(number));
-    run(old, &format!("service create -q --name web {IMAGE}"));
+    run(old, &format!("{CREATE} --name web {IMAGE}"));
     follower.join(old, "manager").unwrap();
     backup(&lab, follower);
     let (services, before) = (run(old, SERVICES), containers(worker).unwrap());

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use integration::{Host, IMAGE, LONG, SHORT, containers, wait_until};
 
-use crate::restore::{backup, cluster, restore};
+use crate::restore::{CREATE, backup, cluster, restore};
 use crate::shared_images::run;
 
 fn mark(host: &Host, volume: &str) -> PathBuf {
@@ -18,9 +18,9 @@ fn an_update_and_a_rebalancing_take_the_data_along_and_a_restore_finds_it() {
     let lab = cluster(3);
     let [manager, first, second] = [1, 2, 3].map(|number| lab.host(number));
     let both = "--mount source=one,target=/1 --mount source=two,target=/2";
-    run(manager, &format!("service create -q --name db {both} {IMAGE}"));
+    run(manager, &format!("{CREATE} --name db {both} {IMAGE}"));
     let own = "--mount source=part-{{.Task.Slot}},target=/1 --label shoal.follow-volume=on";
-    run(manager, &format!("service create -q --name parts --replicas 2 {own} {IMAGE}"));
+    run(manager, &format!("{CREATE} --name parts --replicas 2 {own} {IMAGE}"));
     for volume in ["one", "two", "part-1", "part-2"] {
         fs::write(mark(first, volume), volume).unwrap();
     }
@@ -49,7 +49,7 @@ fn an_update_and_a_rebalancing_take_the_data_along_and_a_restore_finds_it() {
     })
     .unwrap();
     // By its end the deciders have looked at everything.
-    run(manager, &format!("service create -q --name probe --mode global {IMAGE}"));
+    run(manager, &format!("{CREATE} --name probe --mode global {IMAGE}"));
     assert_eq!(manager.spread("parts").unwrap().len(), 2);
     assert!(
         running()
