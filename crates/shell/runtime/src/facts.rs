@@ -268,13 +268,10 @@ impl ContainerRuntime {
         .await
     }
 
-    /// Removes images that no container uses: those without a name, or all. Answers docker's lines
-    /// and the bytes that are free now. `among` has the ids of those that may go.
-    pub async fn prune_images(
-        &self,
-        among: &[String],
-        all: bool,
-    ) -> Result<(Vec<String>, u64), RuntimeError> {
+    /// Returns those of the IDs `among` whose image no container uses, and has no name unless `all`
+    /// is set.
+    #[must_use]
+    pub fn unused_images(&self, among: &[String], all: bool) -> Vec<String> {
         let used: Vec<String> =
             self.inner.all_containers().iter().map(|c| c.record.image_id.clone()).collect();
         let unused = |image: &crate::image::StoredImage| {
@@ -282,8 +279,19 @@ impl ContainerRuntime {
                 && !used.contains(&image.id)
                 && (all || image.references.is_empty())
         };
+        self.inner.store.list().into_iter().filter(unused).map(|image| image.id).collect()
+    }
+
+    /// Removes the images that [`Self::unused_images`] lists. Answers docker's lines and the bytes
+    /// that are free now.
+    pub async fn prune_images(
+        &self,
+        among: &[String],
+        all: bool,
+    ) -> Result<(Vec<String>, u64), RuntimeError> {
+        let unused = self.unused_images(among, all);
         let (mut lines, mut bytes) = (Vec::new(), 0);
-        for image in self.inner.store.list().into_iter().filter(unused) {
+        for image in self.inner.store.list().into_iter().filter(|one| unused.contains(&one.id)) {
             // By its id, with all its names; one that came into use meanwhile stays.
             let references = image.references.clone();
             let mut removed = Ok(Vec::new());

@@ -1,8 +1,8 @@
-//! Images on their way between nodes.
+//! Sends images to other nodes, and verifies the images that they send.
 //!
-//! Owns: the description of an image, the stream of a layer, and the checks of both on arrival.
-//! Does not know: nodes, connections, who may have an image.
-//! Invariant: an image arrives with the ID that it had, and only after all its layers.
+//! The receiver trusts nothing that the sender says. The configuration must match the image's ID,
+//! each layer must match its `diff_id`, and a registry's digest needs the manifests behind it. An
+//! image is recorded only after all of its layers have arrived.
 
 use std::io;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use crate::copy::feed;
 use crate::fail::{blocking, failed, invalid, refused};
 use crate::image::chunks::ChunkReader;
 use crate::image::digest::digest_of;
+use crate::image::proof::ManifestChain;
 use crate::image::reference::parse_name;
 use crate::image::store::layers::{LayerPosition, StoredLayer, SweepGuard, places};
 use crate::image::{ImageConfig, StoredImage};
@@ -34,23 +35,43 @@ pub struct ImageOffer {
     pub config_json: String,
     /// Lowest first.
     pub layers: Vec<OfferedLayer>,
+    /// Proofs for `digests`. Releases before format 4 send none.
+    #[serde(default)]
+    pub manifests: Vec<ManifestChain>,
 }
 
 /// The uncompressed archive of a layer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OfferedLayer {
-    /// The configuration's, unless the node has to pack the layer anew.
+    /// Differs from the layer's `diff_id` if the sender cannot reproduce the original archive.
     pub digest: String,
     pub bytes: u64,
 }
 
 impl ImageOffer {
+    /// `true` if `pinned`, a name with a digest, is shown to mean this image.
+    #[must_use]
+    pub fn proves(&self, pinned: &str) -> bool {
+        pinned.split_once('@').is_some_and(|(_, digest)| {
+            digest == self.id || self.manifests.iter().any(|chain| chain.proves(digest, &self.id))
+        })
+    }
+
     fn config(&self) -> Result<ImageConfig, RuntimeError> {
         let actual = digest_of(self.config_json.as_bytes());
         if actual != self.id {
             return Err(refused(TAKE, format!("{} has content {actual}", self.id)));
         }
         let config = ImageConfig::parse(self.config_json.as_bytes())?;
+        // A manifest would pass as the configuration of an image without layers, and its hash, the
+        // registry's digest, as that image's ID.
+        let document = serde_json::from_str::<serde_json::Value>(&self.config_json);
+        if !document.is_ok_and(|document| document["rootfs"].is_object()) {
+            return Err(refused(TAKE, format!("{} is not an image configuration", self.id)));
+        }
+        if let Some(pinned) = self.digests.iter().find(|pinned| !self.proves(pinned)) {
+            return Err(refused(TAKE, format!("no manifest shows that {pinned} is this image")));
+        }
         if config.rootfs.diff_ids.len() != self.layers.len() {
             return Err(refused(TAKE, "offer and configuration differ in layers"));
         }
@@ -74,7 +95,8 @@ impl ContainerRuntime {
                 Ok(OfferedLayer { digest: archive.digest, bytes: archive.bytes })
             };
             let layers = layers.iter().map(offered).collect::<Result<_, RuntimeError>>()?;
-            Ok(ImageOffer { id, references, digests, config_json, layers })
+            let manifests = digests.iter().filter_map(|name| store.manifests_of(name)).collect();
+            Ok(ImageOffer { id, references, digests, config_json, layers, manifests })
         })
         .await
     }
@@ -87,10 +109,17 @@ impl ContainerRuntime {
     ) -> Result<BoxStream<io::Result<Bytes>>, RuntimeError> {
         let kept = keep_layers(&self.inner).await;
         let missing = || invalid("layer", format!("{image} has no layer {index}"));
-        let name = self.inner.image(image)?.layers.get(index).cloned().ok_or_else(missing)?;
+        let stored = self.inner.image(image)?;
+        let diff_ids = ImageConfig::parse(stored.config_json.as_bytes())?.rootfs.diff_ids;
+        let layer = stored.layers.into_iter().zip(diff_ids).nth(index);
+        let (name, diff_id) = layer.ok_or_else(missing)?;
         let store = Arc::clone(&self.inner.store);
         Ok(Box::pin(pieces(Box::new(move |out| {
             let _kept = kept;
+            // A receiver of an earlier release would accept a layer that differs.
+            if store.archive_of(&name)?.digest != diff_id {
+                return Err(io::Error::other(format!("cannot reproduce layer {diff_id}")));
+            }
             let mut packed = zstd::Encoder::new(out, 1)?;
             store.write_archive(&name, &mut packed)?;
             packed.finish().map(drop)
@@ -118,8 +147,18 @@ impl ContainerRuntime {
         let held: SweepGuard = Arc::new(keep_layers(&self.inner).await);
         // Due when the guard goes, however this ends.
         sweep_later(&self.inner);
-        let missing = self.missing_layers(&offer)?.into_iter().map(|at| offer.layers[at].bytes);
-        store.check_room(missing.fold(0, u64::saturating_add))?;
+        let missing = self.missing_layers(&offer)?;
+        let diff_ids = &config.rootfs.diff_ids;
+        if let Some(at) = missing.iter().find(|at| offer.layers[**at].digest != diff_ids[**at]) {
+            let problem = format!(
+                "that node cannot reproduce layer {}: pull or load the image there again, or \
+                 save and load it, which gives it a new ID",
+                diff_ids[*at]
+            );
+            return Err(refused(TAKE, problem));
+        }
+        let sizes = missing.iter().map(|at| offer.layers[*at].bytes);
+        store.check_room(sizes.fold(0, u64::saturating_add))?;
         let mut layers = Vec::new();
         for (at, place) in places(&config.rootfs.diff_ids).into_iter().enumerate() {
             let _turn = store.layer_turn(&place).await;
@@ -127,11 +166,18 @@ impl ContainerRuntime {
                 Some(layer) => layer,
                 None => {
                     let archive = fetch(at).await.map_err(|error| failed(TAKE, &error))?;
-                    self.take_layer(archive, &offer.layers[at], place, &layers, &held).await?
+                    self.take_layer(archive, place, &layers, &held).await?
                 }
             };
             layers.push(layer.name);
         }
+        let is_used = |chain: &&ManifestChain| {
+            let digest = chain.digest().unwrap_or_default();
+            offer.digests.iter().any(|pinned| pinned.ends_with(&digest))
+                && chain.proves(&digest, &offer.id)
+        };
+        let manifests: Vec<ManifestChain> =
+            offer.manifests.iter().filter(is_used).cloned().collect();
         let image = StoredImage {
             id: offer.id,
             references: offer.references,
@@ -145,7 +191,9 @@ impl ContainerRuntime {
         };
         blocking(TAKE, move || {
             let _held = held;
-            Ok(store.add_image(image)?.record())
+            let added = store.add_image(image)?;
+            manifests.iter().for_each(|chain| store.save_manifests(chain));
+            Ok(added.record())
         })
         .await
     }
@@ -153,28 +201,35 @@ impl ContainerRuntime {
     async fn take_layer(
         &self,
         archive: BoxStream<io::Result<Bytes>>,
-        offered: &OfferedLayer,
         place: LayerPosition,
         below: &[String],
         held: &SweepGuard,
     ) -> Result<StoredLayer, RuntimeError> {
         let (store, held) = (Arc::clone(&self.inner.store), Arc::clone(held));
-        let (wanted, below) = (offered.digest.clone(), below.to_vec());
+        let below = below.to_vec();
         let (sender, receiver) = mpsc::channel(PIECES_MAX);
         let kept = blocking(TAKE, move || {
-            let (loose, actual) = store.unpack_any(&mut ChunkReader::new(receiver))?;
-            let loose = loose.hold(held);
-            if actual == place.diff_id {
-                let alone = store.keep_alone(&place, loose)?;
-                return alone.or_else(|loose| store.keep_on(&place, loose, &below));
-            }
-            if actual != wanted {
-                return Err(refused(TAKE, format!("layer {wanted} has content {actual}")));
-            }
-            // Packed anew, it holds what it took from those below, and fits on no others.
-            store.keep_on(&place, loose, &below)
+            let loose = store.unpack(&place, &mut ChunkReader::new(receiver), || Ok(()))?;
+            let alone = store.keep_alone(&place, loose.hold(held))?;
+            alone.or_else(|loose| store.keep_on(&place, loose, &below))
         });
         tokio::join!(feed(archive, sender), kept).1
+    }
+
+    /// `true` if the image has a layer that an earlier release accepted from another node although
+    /// it did not match the image. Fetching or pulling the image again replaces the layer.
+    pub async fn has_unverified_layer(&self, image: &str) -> Result<bool, RuntimeError> {
+        let image = self.inner.image(image)?;
+        let store = Arc::clone(&self.inner.store);
+        blocking("check the image", move || Ok(store.has_unverified_layer(&image))).await
+    }
+
+    /// Takes a whole tag from the image with this ID. The image stays, even without any name.
+    pub async fn untag_image(&self, id: &str, tag: &str) -> Result<(), RuntimeError> {
+        let id = id.to_owned();
+        let tag = tag.to_owned();
+        let store = Arc::clone(&self.inner.store);
+        blocking("untag the image", move || store.untag(&id, &tag)).await
     }
 
     /// Lets `pinned`, a name with a digest, mean this image.

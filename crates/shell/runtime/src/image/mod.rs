@@ -19,6 +19,7 @@ pub(crate) mod login;
 pub(crate) mod lookup;
 pub(crate) mod manifest;
 mod outline;
+pub(crate) mod proof;
 pub(crate) mod pull;
 pub(crate) mod push;
 mod reach;

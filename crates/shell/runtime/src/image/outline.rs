@@ -70,17 +70,30 @@ impl<R: Read> Read for Outlined<'_, '_, R> {
     }
 }
 
+/// Reads the next record into `bytes`, and returns its kind.
+fn read_record(records: &mut impl Read, bytes: &mut Vec<u8>) -> io::Result<u8> {
+    let mut head = [0; 5];
+    records.read_exact(&mut head)?;
+    let [record, length @ ..] = head;
+    bytes.clear();
+    records.take(u32::from_le_bytes(length).into()).read_to_end(bytes)?;
+    Ok(record)
+}
+
+/// Returns the digest that the archive had when it was unpacked.
+pub(super) fn recorded_digest(outline: &Path) -> io::Result<String> {
+    let mut records = BufReader::new(zstd::Decoder::new(File::open(outline)?)?);
+    let mut bytes = Vec::new();
+    while read_record(&mut records, &mut bytes)? != END {}
+    String::from_utf8(bytes).map_err(io::Error::other)
+}
+
 /// Writes the archive again, and returns the digest that it had.
 pub(super) fn replay(outline: &Path, files: &Path, out: &mut dyn Write) -> io::Result<String> {
     let mut records = BufReader::new(zstd::Decoder::new(File::open(outline)?)?);
     let (root, mut bytes) = (Root::open(files)?, Vec::new());
     loop {
-        let mut head = [0; 5];
-        records.read_exact(&mut head)?;
-        let [record, length @ ..] = head;
-        bytes.clear();
-        records.by_ref().take(u32::from_le_bytes(length).into()).read_to_end(&mut bytes)?;
-        match record {
+        match read_record(&mut records, &mut bytes)? {
             LITERAL => out.write_all(&bytes)?,
             FILE => {
                 let path = Path::new(OsStr::from_bytes(&bytes));

@@ -16,6 +16,7 @@ use types::ImageName;
 use super::chunks::ChunkReader;
 use super::digest::{HashingReader, digest_of};
 use super::manifest::{Descriptor, Manifest, ManifestIndex, architecture, choose_platform};
+use super::proof::ManifestChain;
 use super::reference::parse_name;
 use super::session::{CHUNKS_MAX, Download, Session, check_descriptor};
 use super::stack::{FetchedLayer, Stack};
@@ -74,7 +75,7 @@ async fn pull_from(
     progress: &Sender,
     held: &SweepGuard,
 ) -> Result<StoredImage, RuntimeError> {
-    let (manifest, digest) = session.manifest().await?;
+    let (manifest, digest, chain) = session.manifest().await?;
     // The first item: the registry has the image.
     tell(progress, "manifest", "Pulling", 0, 0);
     let config_bytes = session.document(&manifest.config).await?;
@@ -122,21 +123,27 @@ async fn pull_from(
         layers,
     };
     let store = Arc::clone(store);
-    blocking("record the image", move || store.add_image(image)).await
+    blocking("record the image", move || {
+        store.add_image(image).inspect(|_| store.save_manifests(&chain))
+    })
+    .await
 }
 
 impl Session {
-    /// The manifest for this machine and the digest of the one that was asked for.
-    pub(super) async fn manifest(&self) -> Result<(Manifest, String), RuntimeError> {
+    /// The manifest for this machine, the digest of the one that was asked for, and the documents
+    /// that lead from that digest to the manifest.
+    pub(super) async fn manifest(&self) -> Result<(Manifest, String, ManifestChain), RuntimeError> {
         let (mut bytes, digest) = self.manifest_bytes(&self.reference).await?;
         if let Some(wanted) = self.digest()
             && wanted != digest
         {
             return Err(refused("pull the image", format!("{wanted} has content {digest}")));
         }
+        let mut chain = ManifestChain::default();
         for _ in 0..=NESTING_MAX {
+            chain.0.push(String::from_utf8_lossy(&bytes).into_owned());
             if !is_index(&bytes) {
-                return Ok((self.parse(&bytes)?, digest));
+                return Ok((self.parse(&bytes)?, digest, chain));
             }
             let index: ManifestIndex = self.parse(&bytes)?;
             let chosen =

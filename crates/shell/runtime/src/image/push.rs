@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use types::ImageName;
 
 use super::digest::{Measure, digest_of};
+use super::proof::ManifestChain;
 use super::reference::parse_name;
 use super::room::Room;
 use super::save::{CONFIG, LAYER, MANIFEST, with_layers};
@@ -106,6 +107,7 @@ impl ContainerRuntime {
             Ok(()) | Err(RuntimeError::ImageMissing { .. }) => {}
             Err(error) => return Err(error),
         }
+        store.save_manifests(&ManifestChain(vec![manifest.clone()]));
         let tag = name.tag.unwrap_or_default();
         Ok(PushItem::Pushed { tag, digest, size: manifest.len() as u64 })
     }

@@ -7,6 +7,8 @@
 
 pub(crate) mod archives;
 pub(crate) mod layers;
+mod manifests;
+mod unverified;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -112,17 +114,20 @@ impl ImageStore {
             .collect()
     }
 
-    /// Records an image whose layers are all there. References it takes are lost to other images.
+    /// Records an image whose layers are all there. Other images lose the tags and digests that it
+    /// takes.
     pub(crate) fn add_image(&self, image: StoredImage) -> Result<StoredImage, RuntimeError> {
         self.sync_files()?;
         let _change = self.change();
         let mut known = self.known();
         let mut changed = vec![known.merge(image)];
-        let (id, taken) = (changed[0].id.clone(), changed[0].references.clone());
+        let id = changed[0].id.clone();
+        let taken = [&changed[0].references[..], &changed[0].digests].concat();
         for other in known.images.values().filter(|other| other.id != id) {
-            if other.references.iter().any(|reference| taken.contains(reference)) {
+            if other.references.iter().chain(&other.digests).any(|name| taken.contains(name)) {
                 let mut other = other.clone();
-                other.references.retain(|reference| !taken.contains(reference));
+                other.references.retain(|name| !taken.contains(name));
+                other.digests.retain(|name| !taken.contains(name));
                 changed.push(other);
             }
         }
@@ -189,11 +194,23 @@ impl ImageStore {
         Ok(lines)
     }
 
+    /// Takes a whole tag from the image with this ID, and keeps the image.
+    pub(crate) fn untag(&self, id: &str, tag: &str) -> Result<(), RuntimeError> {
+        let _change = self.change();
+        let mut known = self.known();
+        let Some(mut image) = known.images.get(id).cloned() else { return Ok(()) };
+        image.references.retain(|name| name != tag);
+        self.write(std::slice::from_ref(&image), &[], &known.layers)?;
+        known.images.insert(image.id.clone(), image);
+        Ok(())
+    }
+
     /// Moves layers out of the way that neither an image nor `held` names. Meanwhile nobody may
     /// collect layers that no record names yet. Returns whether something is in the trash now.
     pub(crate) fn sweep(&self, held: &BTreeSet<String>) -> Result<bool, RuntimeError> {
         let _change = self.change();
         let mut known = self.known();
+        self.sweep_manifests(known.images.values());
         let live: BTreeSet<&String> =
             known.images.values().flat_map(|image| &image.layers).chain(held).collect();
         let dead: Vec<String> =

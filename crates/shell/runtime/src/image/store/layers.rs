@@ -37,7 +37,7 @@ pub(crate) struct LayerPosition {
 
 /// The places of an image's layers, by their digests, lowest first.
 pub(crate) fn places(diff_ids: &[String]) -> Vec<LayerPosition> {
-    let mut chain = String::from(NAMES);
+    let mut chain = String::from(CHAINED_NAMES);
     let place = |(at, diff_id): (usize, &String)| {
         chain = digest_of(format!("{chain} {diff_id}").as_bytes());
         let is_new = !diff_ids[..at].contains(diff_id);
@@ -48,6 +48,20 @@ pub(crate) fn places(diff_ids: &[String]) -> Vec<LayerPosition> {
         }
     };
     diff_ids.iter().enumerate().map(place).collect()
+}
+
+impl LayerPosition {
+    /// The names under which a verified layer for this position is stored.
+    pub(super) fn names(&self) -> impl Iterator<Item = &String> {
+        self.alone.iter().chain([&self.chained])
+    }
+
+    /// The position of a lowest layer, with the name that format 3 gave to one from another node.
+    #[cfg(test)]
+    pub(super) fn of_format_3(diff_id: &str) -> Self {
+        let chained = digest_of(format!("{NAMES} {diff_id}").as_bytes());
+        Self { diff_id: diff_id.to_owned(), alone: None, chained }
+    }
 }
 
 /// A layer that has its name.
@@ -94,11 +108,10 @@ impl ImageStore {
     /// The layer for this place, if it is there.
     pub(crate) fn find_layer(&self, place: &LayerPosition) -> Option<StoredLayer> {
         let known = self.known();
-        let names = place.alone.iter().chain([&place.chained]);
         let kept = |name: &String| {
             Some(StoredLayer { name: name.clone(), bytes: *known.layers.get(name)? })
         };
-        names.filter_map(kept).next()
+        place.names().find_map(kept)
     }
 
     /// Bytes of all layers that images have, each once.
@@ -254,6 +267,10 @@ impl ImageStore {
 /// Version of the unpacking rules. It goes into the names of layers besides digests, so that a
 /// layer that was unpacked by other rules has another name.
 const NAMES: &str = "settled-1";
+/// The same for layers that are named after those below them. Format 3 stored unverified content
+/// from other nodes under such names, so none of its names may satisfy a pull. A layer with a name
+/// of its own has always been checked against its digest.
+const CHAINED_NAMES: &str = "settled-2";
 
 #[cfg(test)]
 mod tests {

@@ -1,0 +1,79 @@
+//! Proves which image a registry's digest stands for, without asking the registry.
+//!
+//! The digest is the hash of a manifest or an index. An index names a manifest by its hash, and a
+//! manifest names the configuration, whose hash is the image's ID. Whoever has these documents can
+//! follow the hashes, so it doesn't matter who sent them.
+
+use serde::{Deserialize, Serialize};
+
+use super::digest::digest_of;
+use super::manifest::{Manifest, ManifestIndex, choose_platform};
+
+/// The documents from a digest down to one platform's manifest, exactly as the registry sent them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ManifestChain(pub(crate) Vec<String>);
+
+impl ManifestChain {
+    /// The digest that the chain starts from.
+    pub(crate) fn digest(&self) -> Option<String> {
+        self.0.first().map(|document| digest_of(document.as_bytes()))
+    }
+
+    /// `true` if a pull of `digest` on this machine would give the image `id`.
+    pub(crate) fn proves(&self, digest: &str, id: &str) -> bool {
+        let mut expected = digest.to_owned();
+        for document in &self.0 {
+            let bytes = document.as_bytes();
+            if digest_of(bytes) != expected {
+                return false;
+            }
+            if !super::pull::is_index(bytes) {
+                let manifest = serde_json::from_slice::<Manifest>(bytes);
+                return manifest.is_ok_and(|manifest| manifest.config.digest == id);
+            }
+            let Ok(index) = serde_json::from_slice::<ManifestIndex>(bytes) else { return false };
+            let Some(chosen) = choose_platform(&index.manifests) else { return false };
+            expected.clone_from(&chosen.digest);
+        }
+        false
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::image::manifest::architecture;
+
+    fn manifest(id: &str) -> String {
+        json!({ "config": { "mediaType": "", "digest": id, "size": 1 }, "layers": [] }).to_string()
+    }
+
+    #[test]
+    fn a_chain_proves_only_the_image_of_this_platform() {
+        let own = manifest("own");
+        let other = manifest("other");
+        let entry = |manifest: &str, architecture: &str| {
+            json!({
+                "mediaType": "", "digest": digest_of(manifest.as_bytes()), "size": 1,
+                "platform": { "os": "linux", "architecture": architecture },
+            })
+        };
+        let entries = [entry(&other, "s390x"), entry(&own, architecture())];
+        let index = json!({ "manifests": entries }).to_string();
+        for (top, documents, id, holds) in [
+            (&own, vec![&own], "own", true),
+            (&index, vec![&index, &own], "own", true),
+            (&own, vec![&own], "other", false),
+            (&own, vec![&other], "other", false),
+            (&own, vec![&own, &other], "other", false),
+            (&index, vec![&index, &other], "other", false),
+            (&index, vec![&index], "own", false),
+            (&own, vec![], "own", false),
+        ] {
+            let chain = ManifestChain(documents.into_iter().cloned().collect());
+            assert_eq!(chain.proves(&digest_of(top.as_bytes()), id), holds, "{chain:?} {id}");
+        }
+    }
+}
