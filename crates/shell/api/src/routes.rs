@@ -6,7 +6,7 @@
 
 pub(crate) mod cluster;
 pub(crate) mod node;
-mod survey;
+pub(crate) mod survey;
 
 use http::Method;
 use types::Right::{Admin, Deploy, Open, View};

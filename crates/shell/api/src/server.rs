@@ -252,7 +252,7 @@ impl Server {
     /// A refusal, in better words where this node knows more than the managers.
     async fn explained(&self, answer: Response<Body>) -> Answer {
         let (head, body) = answer.into_parts();
-        let bytes = engine::whole(body).await?;
+        let bytes = engine::whole_up_to(body, crate::routes::survey::ANSWER_BYTES_MAX).await?;
         let fault = for_services(self.node(), fault_of(head.status, &bytes));
         Ok(refused(&fault, Origin::Cluster))
     }

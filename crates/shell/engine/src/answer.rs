@@ -155,10 +155,29 @@ pub fn pruned(asked: &ApiRequest, removed: &[String], report: &impl Serialize) -
 /// # Errors
 /// It breaks off.
 pub async fn whole(body: Body) -> Result<Bytes, Fault> {
-    let broken =
-        |error| Fault::new(ErrorCode::Unavailable, format!("the answer breaks off: {error}"));
-    Ok(body.collect().await.map_err(broken)?.to_bytes())
+    whole_up_to(body, WHOLE_BYTES_MAX).await
 }
+
+/// As [`whole`], with a lower limit for a body that a worker has sent.
+///
+/// # Errors
+/// When it breaks off, or is longer than `bytes_max`.
+pub async fn whole_up_to(mut body: Body, bytes_max: usize) -> Result<Bytes, Fault> {
+    let failed = |message: String| Fault::new(ErrorCode::Unavailable, message);
+    let mut bytes = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| failed(format!("the answer breaks off: {error}")))?;
+        let Some(piece) = frame.data_ref() else { continue };
+        if piece.len() > bytes_max - bytes.len() {
+            return Err(failed(format!("the answer is longer than {bytes_max} bytes")));
+        }
+        bytes.extend_from_slice(piece);
+    }
+    Ok(bytes.into())
+}
+
+/// More than the list of a million tasks.
+const WHOLE_BYTES_MAX: usize = u32::MAX as usize;
 
 /// The text of a list, in pieces.
 struct Pieces<I> {
@@ -205,6 +224,14 @@ mod tests {
     async fn written(response: Response<Body>) -> String {
         let bytes = response.into_body().collect().await.unwrap().to_bytes();
         String::from_utf8(bytes.to_vec()).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_body_without_an_end_is_read_only_up_to_the_limit() {
+        let endless = futures::stream::repeat_with(|| io::Result::Ok(Bytes::from_static(b"1234")));
+        let fault = whole_up_to(stream("text/plain", endless).into_body(), 8).await.unwrap_err();
+        assert_eq!(fault.message, "the answer is longer than 8 bytes");
+        assert_eq!(whole_up_to(full("12345678"), 8).await.unwrap(), "12345678");
     }
 
     #[tokio::test]

@@ -9,7 +9,6 @@ use std::time::Duration;
 use engine::{Answer, ApiRequest, Body, Line};
 use futures::{Stream, StreamExt};
 use http::{Request, StatusCode};
-use http_body_util::Limited;
 use manager::api::find;
 use manager::{ClusterApi, Turn};
 use serde::de::DeserializeOwned;
@@ -108,7 +107,7 @@ async fn ask<T: DeserializeOwned>(api: &ClusterApi, node: NodeId, path: &str) ->
     let request = Request::get(path).body(Body::default())?;
     let (head, body) = line.send(request).await.map_err(|unsent| unsent.error)?.into_parts();
     anyhow::ensure!(head.status != StatusCode::NOT_FOUND, "it runs an older release");
-    let bytes = engine::whole(engine::boxed(Limited::new(body, ANSWER_BYTES_MAX))).await?;
+    let bytes = engine::whole_up_to(body, ANSWER_BYTES_MAX).await?;
     anyhow::ensure!(head.status.is_success(), engine::fault_of(head.status, &bytes));
     Ok(serde_json::from_slice(&bytes)?)
 }
@@ -116,5 +115,5 @@ async fn ask<T: DeserializeOwned>(api: &ClusterApi, node: NodeId, path: &str) ->
 const NODES_AT_ONCE: usize = 32;
 const NODE_LIMIT: Duration = Duration::from_secs(3);
 const SURVEY_LIMIT: Duration = Duration::from_secs(15);
-/// 30,000 volumes.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
+/// The most that a manager reads of one node's answer. It holds 30,000 volumes.
+pub(crate) const ANSWER_BYTES_MAX: usize = 4 << 20;

@@ -11,6 +11,8 @@ use manager::Turn;
 use manager::api::containers::{by_any_name, by_exec, inspected, no_container};
 use types::{ErrorCode, Fault, Task, TaskId, container_id};
 
+use crate::routes::survey::ANSWER_BYTES_MAX;
+
 pub(crate) async fn inspect(turn: Turn, request: ApiRequest) -> Answer {
     let task = inspected(&turn.view, &request.parameter);
     let task = task.ok_or_else(|| no_container(&request.parameter))?.clone();
@@ -19,7 +21,7 @@ pub(crate) async fn inspect(turn: Turn, request: ApiRequest) -> Answer {
     let Some(revision) = revision.filter(|_| answer.status().is_success()) else {
         return Ok(answer);
     };
-    let bytes = engine::whole(answer.into_body()).await?;
+    let bytes = engine::whole_up_to(answer.into_body(), ANSWER_BYTES_MAX).await?;
     let mut shown = serde_json::from_slice(&bytes)
         .map_err(|error| Fault::new(ErrorCode::Internal, format!("no container: {error}")))?;
     add_settings(&mut shown, &revision.spec);
