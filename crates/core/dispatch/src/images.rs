@@ -1,7 +1,8 @@
 //! Shared images: the nodes that keep them, and the node that sends one to another.
 //!
 //! Owns: both choices, and the end of records that nothing needs. Does not know: layers or streams.
-//! Invariant: the node that built an image sends it only while no other can, or is about to.
+//! Invariant: the node that built an image sends it only while no other can, or is about to, or
+//! when the receiver has waited too long. A tag, which no hash backs, comes only from a manager.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,12 +10,17 @@ use std::sync::Arc;
 use base::Millis;
 use state::{Change, Snapshot};
 use types::limits::IMAGE_KEEPERS;
-use types::{ImageName, Node, NodeId, SharedImage};
+use types::{ImageName, Node, NodeId, NodeRole, SharedImage};
 
 /// Transfers of one image that a node serves at a time; the next one gets a new holder instead.
 const SENDS_MAX: usize = 2;
 /// A node's description names a fetched image long before this.
 const FETCHED_MEMORY: Millis = Millis::from_secs(60);
+/// How long a node waits for each receiver ahead of it before it gets a sender anyway. Without this
+/// limit, one slow receiver would hold up all the others.
+const PATIENCE: Millis = Millis::from_secs(10);
+/// A waiting node repeats its request well within this time.
+const WAITING_MEMORY: Millis = Millis::from_secs(30);
 
 /// Gives each record its keepers, and removes those that neither a name nor a service needs.
 #[must_use]
@@ -34,6 +40,9 @@ pub fn decide_images(view: &Snapshot) -> Vec<Change> {
         keepers.retain(|id| view.node(*id).is_some_and(|node| !node.is_lost()));
         while keepers.len() < IMAGE_KEEPERS {
             let free = view.nodes().filter(|node| node.is_peer() && !keepers.contains(&node.id));
+            // A node that has pruned the image is asked again only if no other keeper is left.
+            let free =
+                free.filter(|node| keepers.is_empty() || !image.pruned_by.contains(&node.id));
             let Some(node) = free.min_by_key(|node| keeper_rank(image, node, kept.get(&node.id)))
             else {
                 break;
@@ -64,7 +73,7 @@ fn keeper_rank(
     (!has_it, !may_run, kept.map_or(0, BTreeSet::len))
 }
 
-fn describes(node: &Node, image: &str) -> bool {
+pub(crate) fn describes(node: &Node, image: &str) -> bool {
     node.description.images.binary_search_by(|known| known.as_str().cmp(image)).is_ok()
 }
 
@@ -94,41 +103,67 @@ pub struct Transfers {
     /// Image, sender and receiver.
     running: Vec<(String, NodeId, NodeId)>,
     fetched: BTreeMap<(String, NodeId), Millis>,
+    /// For each image and receiver, the times of its first and its latest request.
+    waiting: BTreeMap<(String, NodeId), (Millis, Millis)>,
 }
 
 impl Transfers {
-    /// Chooses among the nodes for which `is_usable` holds.
+    /// `true` if the node has reported that it has the image.
+    #[must_use]
+    pub fn has_copy(&self, node: &Node, image: &str) -> bool {
+        describes(node, image) || self.fetched.contains_key(&(image.to_owned(), node.id))
+    }
+
+    /// Chooses among the nodes for which `is_usable` holds, for a receiver that has `waited`.
     #[must_use]
     pub fn choose(
         &self,
         view: &Snapshot,
         image: &str,
+        waited: Millis,
         is_usable: impl Fn(NodeId) -> bool,
     ) -> ImageSource {
         let records: Vec<_> = view.images().filter(|shared| shared.id == image).collect();
         let is_origin = |node: &&Arc<Node>| records.iter().any(|shared| shared.node == node.id);
-        let usable = || view.nodes().filter(|node| node.is_peer() && is_usable(node.id));
+        let is_verifiable = image.starts_with("sha256:") || image.contains('@');
+        let is_trusted = |node: &Node| is_verifiable || node.role == NodeRole::Manager;
+        let usable =
+            || view.nodes().filter(|node| node.is_peer() && is_trusted(node) && is_usable(node.id));
         let running = || self.running.iter().filter(|(of, _, to)| of == image && is_usable(*to));
-        let has_it = |node: &&Arc<Node>| {
-            describes(node, image) || self.fetched.contains_key(&(image.to_owned(), node.id))
-        };
+        let has_it = |node: &&Arc<Node>| self.has_copy(node, image);
         let load =
             |node: &Arc<Node>| (running().filter(|(_, from, _)| *from == node.id).count(), node.id);
-        match usable().filter(|node| !is_origin(node)).filter(has_it).map(load).min() {
+        let freest = usable().filter(|node| !is_origin(node)).filter(has_it).map(load).min();
+        let receivers: BTreeSet<NodeId> = running().map(|(_, _, to)| *to).collect();
+        match freest {
             Some((sends, node)) if sends < SENDS_MAX => ImageSource::Node(node),
-            _ if running().next().is_some() => ImageSource::Busy,
+            _ if waited.0 < PATIENCE.0 * receivers.len() as u64 => ImageSource::Busy,
             _ => {
+                let origin = usable().filter(is_origin).map(load).min();
                 // A keeper may have it without having said so to this leader.
                 let keeps = |node: &&Arc<Node>| {
                     records.iter().any(|shared| shared.keepers.contains(&node.id))
                 };
-                let last = usable().find(is_origin).or_else(|| usable().find(keeps));
-                last.map_or(ImageSource::None, |node| ImageSource::Node(node.id))
+                let last = origin.into_iter().chain(freest).min().map(|(_, node)| node);
+                match last.or_else(|| usable().find(keeps).map(|node| node.id)) {
+                    Some(node) => ImageSource::Node(node),
+                    None if receivers.is_empty() => ImageSource::None,
+                    None => ImageSource::Busy,
+                }
             }
         }
     }
 
+    /// Notes that `to` asks for the image, and returns how long it has been waiting.
+    pub fn wait(&mut self, image: &str, to: NodeId, now: Millis) -> Millis {
+        self.waiting.retain(|_, (_, latest)| latest.0 + WAITING_MEMORY.0 > now.0);
+        let (first, latest) = self.waiting.entry((image.to_owned(), to)).or_insert((now, now));
+        *latest = now;
+        Millis(now.0.saturating_sub(first.0))
+    }
+
     pub fn begin(&mut self, image: &str, from: NodeId, to: NodeId) {
+        self.waiting.remove(&(image.to_owned(), to));
         self.running.push((image.to_owned(), from, to));
     }
 
@@ -164,6 +199,9 @@ mod tests {
             node: node_id("a"),
             is_current,
             keepers: vec![node_id("a")],
+            named_by: Some(NodeRole::Manager),
+            version: 1,
+            pruned_by: Vec::new(),
         };
         apply(&mut view, Author::Api, Change::SetImage(Box::new(image)));
         decide_images(&view)
@@ -202,12 +240,45 @@ mod tests {
     fn the_builder_sends_again_only_when_nobody_else_can() {
         let (view, mut transfers) = (built("node a ready", true), Transfers::default());
         let [a, b] = ["a", "b"].map(node_id);
-        assert_eq!(transfers.choose(&view, &id(), |_| true), ImageSource::Node(a));
+        assert_eq!(transfers.choose(&view, &id(), Millis::ZERO, |_| true), ImageSource::Node(a));
         transfers.begin(&id(), a, b);
-        assert_eq!(transfers.choose(&view, &id(), |_| true), ImageSource::Busy);
+        assert_eq!(transfers.choose(&view, &id(), Millis::ZERO, |_| true), ImageSource::Busy);
         transfers.fetched(id(), b, Millis::ZERO);
         transfers.end(&id(), a, b);
-        assert_eq!(transfers.choose(&view, &id(), |_| true), ImageSource::Node(b));
-        assert_eq!(transfers.choose(&view, &id(), |node| node != b), ImageSource::Node(a));
+        assert_eq!(transfers.choose(&view, &id(), Millis::ZERO, |_| true), ImageSource::Node(b));
+        assert_eq!(
+            transfers.choose(&view, &id(), Millis::ZERO, |node| node != b),
+            ImageSource::Node(a)
+        );
+    }
+
+    #[test]
+    fn a_slow_receiver_holds_up_the_others_for_a_limited_time() {
+        let (view, mut transfers) = (built("node a ready", true), Transfers::default());
+        let [a, b, c] = ["a", "b", "c"].map(node_id);
+        // Opening more streams doesn't make the others wait longer.
+        transfers.begin(&id(), a, b);
+        transfers.begin(&id(), a, b);
+        let sources = [0, 5, 10].map(|seconds| {
+            let waited = transfers.wait(&id(), c, Millis::from_secs(100 + seconds));
+            transfers.choose(&view, &id(), waited, |node| node != c)
+        });
+        assert_eq!(sources, [ImageSource::Busy, ImageSource::Busy, ImageSource::Node(a)]);
+    }
+
+    #[test]
+    fn a_tag_comes_only_from_a_manager_and_a_digest_from_any_node() {
+        let mut view = built("node a ready", true);
+        let b = node_id("b");
+        let tag = "docker.io/library/nginx:latest";
+        let pinned = format!("docker.io/library/nginx@{}", id());
+        let mut transfers = Transfers::default();
+        transfers.fetched(tag.into(), b, Millis::ZERO);
+        transfers.fetched(pinned.clone(), b, Millis::ZERO);
+        let source = |view: &Snapshot, image| transfers.choose(view, image, Millis::ZERO, |_| true);
+        assert_eq!(source(&view, tag), ImageSource::None);
+        assert_eq!(source(&view, &pinned), ImageSource::Node(b));
+        apply(&mut view, Author::Cluster, Change::SetNodeRole { id: b, role: NodeRole::Manager });
+        assert_eq!(source(&view, tag), ImageSource::Node(b));
     }
 }

@@ -124,13 +124,17 @@ impl Snapshot {
         match change {
             Change::CreateCluster(cluster) => self.create_cluster(stamp, cluster, events),
             Change::UpdateCluster { expect, spec } => {
-                self.update_cluster(stamp, *expect, spec, events)
+                self.update_cluster(stamp, *expect, spec, events)?;
+                self.enforce_image_trust(events);
+                Ok(())
             }
             Change::AddAddressPools(pools) => self.add_pools(stamp, pools, events),
             Change::RotateNetworkKey { expect } => self.rotate_network_key(stamp, *expect, events),
-            Change::RaiseFormatLevel(level) => self.with_cluster(stamp, events, |c| {
-                c.format_level = c.format_level.max(*level);
-            }),
+            Change::RaiseFormatLevel(level) => {
+                self.with_cluster(stamp, events, |c| c.format_level = c.format_level.max(*level))?;
+                self.enforce_image_trust(events);
+                Ok(())
+            }
             Change::SetJoinTokens { worker, manager } => self.with_cluster(stamp, events, |c| {
                 c.worker_token.clone_from(worker);
                 c.manager_token.clone_from(manager);

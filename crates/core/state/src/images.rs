@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use types::{Fault, ImageKey, ImageName, NodeId, SharedImage, limits};
+use types::{ErrorCode, Fault, ImageKey, ImageName, NodeId, NodeRole, SharedImage, limits};
 
 use crate::apply::{Refusal, missing};
 use crate::{Event, Snapshot};
@@ -55,6 +55,49 @@ impl Snapshot {
         later.take_while(|image| image.name == name).find(|image| image.is_current)
     }
 
+    /// With whose authority an image was named. A record below format level 4 doesn't say, so the
+    /// node's role decides, and a builder counts as working for a manager.
+    #[must_use]
+    pub fn namer_of(&self, image: &SharedImage) -> NodeRole {
+        image.named_by.unwrap_or_else(|| match self.node(image.node) {
+            Some(node) if node.spec.is_builder() => NodeRole::Manager,
+            Some(node) => node.role,
+            None => NodeRole::Worker,
+        })
+    }
+
+    /// Explains why a worker may not give this whole name to an image, whoever holds it.
+    #[must_use]
+    pub fn ban_on_worker_name(&self, name: &str) -> Option<&'static str> {
+        if self.cluster().is_some_and(|cluster| !cluster.spec.allows_worker_images()) {
+            return Some("this cluster does not take images from workers");
+        }
+        let has_host = !ImageName::parse(name).is_ok_and(|name| name.has_default_registry());
+        has_host.then_some("a worker cannot share a name that includes a registry host")
+    }
+
+    /// Records who named each image, and ends the names that workers may not hold. Services that
+    /// pin such an image keep it. Called whenever the format level or the settings change.
+    pub(crate) fn enforce_image_trust(&mut self, events: &mut Vec<Event>) {
+        if self.format_level() < limits::IMAGE_TRUST_LEVEL {
+            return;
+        }
+        let table = self.images.clone();
+        for image in table.0.values() {
+            let namer = self.namer_of(image);
+            let is_banned =
+                namer == NodeRole::Worker && self.ban_on_worker_name(&image.name).is_some();
+            let is_current = image.is_current && !is_banned;
+            if (Some(namer), is_current) != (image.named_by, image.is_current) {
+                let named_by = Some(namer);
+                self.images.insert(SharedImage { named_by, is_current, ..(**image).clone() });
+            }
+        }
+        if self.images != table {
+            events.push(Event::Images);
+        }
+    }
+
     pub(crate) fn set_image(
         &mut self,
         image: &SharedImage,
@@ -68,6 +111,11 @@ impl Snapshot {
                 "image",
                 "needs a whole name and a known architecture",
             )));
+        }
+        // The setting may have changed since the leader checked the name.
+        let is_worker_name = image.is_current && image.is_from_worker();
+        if let Some(ban) = self.ban_on_worker_name(name).filter(|_| is_worker_name) {
+            return Err(Refusal::Invalid(Fault::new(ErrorCode::Invalid, ban)));
         }
         if let Some(old) = self.image_named(name).filter(|_| image.is_current).cloned() {
             self.images.insert(SharedImage { is_current: false, ..(*old).clone() });

@@ -27,6 +27,8 @@ impl Snapshot {
             cluster.restored =
                 Some(Restoration { incarnation, at: now, index: state.index, awaited });
         }
+        // Now, while the file's managers still have their role.
+        state.enforce_image_trust(&mut Vec::new());
         state
     }
 

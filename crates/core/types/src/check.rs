@@ -222,6 +222,16 @@ pub fn check_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault> {
         return Err(older("spec.raft"));
     }
     check_labels("labels", &spec.labels)?;
+    match spec.labels.get(crate::wishes::WORKER_IMAGES).map(String::as_str) {
+        Some("off") if level < crate::limits::IMAGE_TRUST_LEVEL => {
+            return Err(older("--worker-images"));
+        }
+        None | Some("on" | "off") => {}
+        Some(other) => {
+            let message = format!("`{other}`: write on or off");
+            return Err(Fault::invalid(crate::wishes::WORKER_IMAGES, message));
+        }
+    }
     if spec.task_history_limit > TASK_HISTORY_MAX {
         return Err(Fault::invalid(
             "--task-history-limit",

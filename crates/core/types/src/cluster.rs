@@ -49,6 +49,12 @@ impl Default for ClusterSpec {
 }
 
 impl ClusterSpec {
+    /// `true` if workers may name images for other nodes.
+    #[must_use]
+    pub fn allows_worker_images(&self) -> bool {
+        self.labels.get(crate::wishes::WORKER_IMAGES).is_none_or(|value| value != "off")
+    }
+
     /// How often nodes send a heartbeat: what was asked for, within what managers and repairs bear.
     #[must_use]
     pub fn heartbeat(&self) -> Millis {
@@ -108,6 +114,14 @@ pub struct Restoration {
     pub index: u64,
     /// Workers that have not yet said which tasks they run.
     pub awaited: Vec<NodeId>,
+}
+
+impl Restoration {
+    /// `true` while nodes are believed when they report something newer than the backup file.
+    #[must_use]
+    pub fn is_recent(&self, now: Timestamp) -> bool {
+        now < self.at + limits::RESTORE_WINDOW
+    }
 }
 
 /// The authority that takes over once every node trusts it.

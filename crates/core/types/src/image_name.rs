@@ -69,6 +69,18 @@ impl ImageName {
         })
     }
 
+    /// `true` if the reference, as it was written, begins with a registry's host.
+    #[must_use]
+    pub fn is_written_with_registry(text: &str) -> bool {
+        text.split_once('/').is_some_and(|(first, _)| looks_like_host(first))
+    }
+
+    /// `true` if the name can be written without a registry's host.
+    #[must_use]
+    pub fn has_default_registry(&self) -> bool {
+        self.registry == DEFAULT_REGISTRY
+    }
+
     /// `docker.io/library/nginx`.
     #[must_use]
     pub fn repository(&self) -> String {

@@ -72,6 +72,12 @@ pub const SUSPECTS_ONE_IN: usize = 3;
 pub const REPORTED_IMAGES_MAX: usize = 1_000;
 /// Names of built and loaded images: every node gets them all, in one message.
 pub const SHARED_IMAGES_MAX: usize = 10_000;
+/// Image records that all workers together may hold, so that managers always have room.
+pub const WORKER_IMAGES_MAX: usize = SHARED_IMAGES_MAX / 2;
+/// Image records that one worker may hold, so that the other workers have room.
+pub const IMAGES_PER_WORKER_MAX: usize = 1_000;
+/// The first format level that records whether a manager or a worker named an image.
+pub const IMAGE_TRUST_LEVEL: u32 = 4;
 /// Nodes that keep an image which no registry has: it outlives the loss of one.
 pub const IMAGE_KEEPERS: usize = 2;
 /// The first format level whose nodes send data to each other.
@@ -82,6 +88,11 @@ pub const REPORTED_VOLUMES_MAX: usize = 10_000;
 pub const SETTLING: Millis = Millis::from_secs(60);
 /// A worker counts as down so long after a restore: somebody may have to give it the new address.
 pub const REJOIN_GRACE: Millis = Millis::from_secs(600);
+/// How long after a restore the managers believe nodes that know more than the backup file: they
+/// admit nodes that joined later, adopt their tasks, and follow volumes that have moved.
+pub const RESTORE_WINDOW: Millis = Millis::from_secs(6 * 3_600);
+/// Tasks that one node may report as unknown after a restore.
+pub const SURVIVORS_PER_NODE_MAX: usize = 10_000;
 /// Devices with a name that a node reports.
 pub const REPORTED_DEVICES_MAX: usize = 1_000;
 /// Restart times remembered per slot: enough for every `--restart-max-attempts` up to it.
@@ -181,7 +192,7 @@ pub const SNAPSHOT_INTERVAL_DEFAULT: u64 = 10_000;
 /// From a node's last heartbeat until its tasks are replaced: three heartbeats, as Swarm's.
 pub const DOWN_GRACE_DEFAULT: Millis = Millis::from_secs(15);
 /// Highest format level that this build knows.
-pub const FORMAT_LEVEL: u32 = 3;
+pub const FORMAT_LEVEL: u32 = 4;
 
 /// Secrets and configs together, and their bytes: every manager keeps all of them in memory.
 pub const DATA_OBJECTS_MAX: usize = 10_000;

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ImageName, NodeId, Platform};
+use crate::{ImageName, NodeId, NodeRole, Platform};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImageOrigin {
@@ -32,12 +32,25 @@ pub struct SharedImage {
     pub is_current: bool,
     /// Nodes that keep a copy, with or without a task.
     pub keepers: Vec<NodeId>,
+    /// With whose authority the name was given. `None` in records below format level 4.
+    pub named_by: Option<NodeRole>,
+    /// The Raft index at which the name was given, which orders builds across a restore. Zero in
+    /// records below format level 4.
+    pub version: u64,
+    /// Nodes that have pruned their copy, and so are not asked to keep one again.
+    pub pruned_by: Vec<NodeId>,
 }
 
 impl SharedImage {
     #[must_use]
     pub fn key(&self) -> ImageKey {
         (self.name.clone(), self.id.clone())
+    }
+
+    /// `true` if a worker gave the name. Such an image ranks below a registry's.
+    #[must_use]
+    pub fn is_from_worker(&self) -> bool {
+        self.named_by == Some(NodeRole::Worker)
     }
 
     /// `true` if the reference pins this image, or is its current name.

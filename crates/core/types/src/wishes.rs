@@ -35,6 +35,8 @@ pub const ISOLATION_STOP: &str = "shoal.isolation-stop";
 pub const DRAIN_DEADLINE: &str = "shoal.drain-deadline";
 /// Of a node, `true`: it builds images for the managers.
 pub const BUILDER: &str = "shoal.builder";
+/// Of the cluster, `off`: images that are built or loaded on a worker stay on that worker.
+pub const WORKER_IMAGES: &str = "shoal.worker-images";
 
 /// Condition that another service must meet before a dependent one starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -191,6 +193,12 @@ impl ContainerSpec {
 }
 
 impl NodeSpec {
+    /// `true` if an administrator has chosen the node to run builds for the managers.
+    #[must_use]
+    pub fn is_builder(&self) -> bool {
+        self.labels.get(BUILDER).is_some_and(|value| value == "true")
+    }
+
     /// How long its tasks may take to leave when it is drained.
     #[must_use]
     pub fn drain_deadline(&self) -> Millis {

@@ -34,6 +34,7 @@ pub struct SharedImages {
 }
 
 impl SharedImages {
+    /// If several records have a pinned ID, a manager's comes first.
     #[must_use]
     pub fn meant_by(&self, reference: &ImageName) -> Option<&SharedImage> {
         let repository = reference.repository();
@@ -41,7 +42,8 @@ impl SharedImages {
             self.records.range((repository.clone(), String::new())..).map(|(_, image)| image);
         later
             .take_while(|image| image.name.starts_with(&repository))
-            .find(|image| image.is_meant_by(reference))
+            .filter(|image| image.is_meant_by(reference))
+            .min_by_key(|image| image.is_from_worker())
     }
 }
 

@@ -36,16 +36,13 @@ impl<'a> Build<'a> {
     ) -> Result<BaseImage> {
         self.check_policy(format!("docker-image://{reference}"), <_>::default()).await?;
         let is_native = platform.is_like(&self.builder.platform);
-        if !skips_local {
-            self.node().provide_image(reference).await.map_err(Failure::new)?;
-            if let Some(record) =
-                self.runtime().find_image(reference).await.map_err(Failure::new)?
-            {
-                let image =
-                    BaseImage { id: record.id, ..base_image(record.config_json.as_bytes())? };
-                if is_native || Platform::of_image(&image.document).is_like(platform) {
-                    return Ok(image);
-                }
+        if !skips_local
+            && let Some(record) =
+                self.node().provide_for_build(reference).await.map_err(Failure::new)?
+        {
+            let image = BaseImage { id: record.id, ..base_image(record.config_json.as_bytes())? };
+            if is_native || Platform::of_image(&image.document).is_like(platform) {
+                return Ok(image);
             }
         }
         if !is_native {
@@ -55,13 +52,16 @@ impl<'a> Build<'a> {
             )
             .into());
         }
-        base_image(
-            &self
-                .runtime()
-                .remote_config(reference, self.login(reference).await?)
-                .await
-                .map_err(Failure::new)?,
-        )
+        let config = self.runtime().remote_config(reference, self.login(reference).await?).await;
+        let is_from_worker =
+            self.node().shared_image(reference).is_some_and(|image| image.is_from_worker());
+        base_image(&config.map_err(|error| match is_from_worker {
+            true => Failure::new(error).during(
+                "a worker has an image of this name, but builds on other nodes never use it \
+                 (build it on a manager); from the registry",
+            ),
+            false => Failure::new(error),
+        })?)
     }
 
     pub(crate) async fn image_layers(

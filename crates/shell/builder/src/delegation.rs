@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use buildkit::Failure;
+use buildkit::{Failure, RemoteBuilder};
 use ports::runtime::Runtime;
 
 use crate::artifact::Outcome;
@@ -19,18 +19,22 @@ impl Build<'_> {
         else {
             return Ok(None);
         };
-        let Some((node, connection)) = place().await? else { return Ok(None) };
+        let Some(RemoteBuilder { name: node, id: node_id, connection }) = place().await? else {
+            return Ok(None);
+        };
         let vertex = self.job.vertex(&format!("[internal] build on node {node}"));
         vertex.run(async { Ok(()) }).await?;
-        let response = buildkit::client::delegate(connection, self.job).await?;
-        let id = response
-            .get(export::ID_KEYS[0])
-            .ok_or_else(|| format!("node {node} names no image"))?;
-        self.job
-            .vertex(&format!("fetching the image from node {node}"))
-            .run(self.take_back(&name, id))
-            .await
-            .map(Some)
+        let is_named_here = self.node().names_delegated_builds();
+        let mut attrs = self.job.attrs.clone();
+        attrs.extend(is_named_here.then(|| (NAMED_BY_MANAGER.to_owned(), "true".to_owned())));
+        let response = buildkit::client::delegate(connection, self.job, attrs).await?;
+        let id = response.get(export::ID_KEYS[0]).filter(|id| id.starts_with("sha256:"));
+        let id = id.ok_or_else(|| format!("node {node} names no image"))?;
+        let vertex = self.job.vertex(&format!("fetching the image from node {node}"));
+        match is_named_here {
+            true => vertex.run(self.fetch_result(&node_id, id)).await.map(Some),
+            false => vertex.run(self.take_back(&name, id)).await.map(Some),
+        }
     }
 
     /// The name by which the image comes back, unless the build needs something of this node.
@@ -49,21 +53,39 @@ impl Build<'_> {
         }
     }
 
+    /// Fetches the image by its ID, so that the builder needs no authority over its name.
+    async fn fetch_result(self, builder: &str, id: &str) -> Result<Outcome> {
+        let builder = builder.parse().map_err(Failure::new)?;
+        self.node().fetch_from_builder(builder, id).await.map_err(Failure::new)?;
+        self.outcome_of(id).await?.ok_or_else(|| format!("{id} was removed meanwhile").into())
+    }
+
+    async fn outcome_of(self, id: &str) -> Result<Option<Outcome>> {
+        let Some(image) = self.runtime().find_image(id).await.map_err(Failure::new)? else {
+            return Ok(None);
+        };
+        let snapshot = self.runtime().pin_image(id).await.map_err(Failure::new)?;
+        Ok(Some(Outcome::Image { config_json: image.config_json, snapshot }))
+    }
+
+    /// Below format level 4 the builder names the image, and it comes back under that name.
     async fn take_back(self, name: &str, id: &str) -> Result<Outcome> {
         // The record of the name may reach this node a moment later.
         for _ in 0..TRIES_MAX {
             if self.node().shared_image(name).is_some_and(|image| image.id == id) {
                 self.node().provide_image(name).await.map_err(Failure::new)?;
             }
-            if let Some(image) = self.runtime().find_image(id).await.map_err(Failure::new)? {
-                let snapshot = self.runtime().pin_image(id).await.map_err(Failure::new)?;
-                return Ok(Outcome::Image { config_json: image.config_json, snapshot });
+            if let Some(outcome) = self.outcome_of(id).await? {
+                return Ok(outcome);
             }
             tokio::time::sleep(PAUSE).await;
         }
         Err(format!("{name} was built, but the cluster does not know it as {id}").into())
     }
 }
+
+/// Frontend option that tells the builder not to name the image in the cluster.
+pub(crate) const NAMED_BY_MANAGER: &str = "shoal.named-by-manager";
 
 const TRIES_MAX: u32 = 200;
 const PAUSE: Duration = Duration::from_millis(50);

@@ -12,6 +12,7 @@ use runtime::build::{Snapshot, pack_directory};
 use types::{ImageName, ImageOrigin};
 
 use crate::artifact::Outcome;
+use crate::delegation::NAMED_BY_MANAGER;
 use crate::{Build, Result};
 
 pub(crate) fn check(exporters: &[Exporter]) -> Result<()> {
@@ -125,8 +126,10 @@ impl Build<'_> {
         vertex.done(&format!("writing image {id}"), 0);
         events.emit("image", "create", &id, &[("name", &id)]);
         for name in names {
-            if let Err(fault) = self.node().share_image(name, ImageOrigin::Built).await {
-                vertex.log(2, format!("WARNING: other nodes learn of {name} later: {fault}\n"));
+            if self.job.attr(NAMED_BY_MANAGER).is_empty()
+                && let Err(fault) = self.node().share_image(name, ImageOrigin::Built).await
+            {
+                vertex.log(2, format!("WARNING: {name}: {fault}\n"));
             }
             vertex.done(&format!("naming to {name}"), 0);
             events.emit("image", "tag", &id, &[("name", engine::object::familiar(name))]);

@@ -43,7 +43,7 @@ impl Build<'_> {
         let names = self.job.exporters.iter().flat_map(export::names).flatten();
         for name in Vec::from_iter(names) {
             let built =
-                self.node().shared_image(&name).filter(|image| image.origin == ImageOrigin::Built);
+                self.node().trusted_image(&name).filter(|image| image.origin == ImageOrigin::Built);
             let Some(built) = built else { continue };
             if let Err(failure) =
                 self.import(name, Some(&built.id), wanted, &self.job.vertex("")).await

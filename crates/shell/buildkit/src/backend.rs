@@ -35,9 +35,15 @@ pub struct Job {
     pub placement: Option<Placement>,
 }
 
-/// Finds another node to build, and gives its name and a connection to its builder.
-pub type Placement =
-    Arc<dyn Fn() -> Answer<'static, Option<(String, Box<dyn Connection>)>> + Send + Sync>;
+/// Finds another node to build.
+pub type Placement = Arc<dyn Fn() -> Answer<'static, Option<RemoteBuilder>> + Send + Sync>;
+
+/// A node that takes a build, and a connection to its builder.
+pub struct RemoteBuilder {
+    pub name: String,
+    pub id: String,
+    pub connection: Box<dyn Connection>,
+}
 
 #[derive(Clone)]
 pub enum Input {

@@ -54,14 +54,16 @@ pub async fn build(
     solve(stream, request, (shared_key, services), on_event).await
 }
 
-/// Has the builder at the other end perform a job. Its calls go on to the job's client.
+/// Has the builder at the other end perform a job. Its calls go on to the job's client. `attrs`
+/// take the place of the job's.
 pub async fn delegate(
     stream: Box<dyn Connection>,
     job: &Job,
+    attrs: BTreeMap<String, String>,
 ) -> Result<BTreeMap<String, String>, Failure> {
     let BackChannel { channel, shared_key } = job.back_channel()?.clone();
     let request = solve_request(&Options {
-        attrs: job.attrs.clone(),
+        attrs,
         exporters: job.exporters.clone(),
         cache: CacheOptions {
             imports: job.cache_imports.clone(),

@@ -21,7 +21,7 @@ pub mod proto {
 }
 
 pub use back_channel::{BackChannel, FileFilter};
-pub use backend::{Artifact, Backend, Input, Job, Placement};
+pub use backend::{Artifact, Backend, Input, Job, Placement, RemoteBuilder};
 pub use failure::Failure;
 pub use progress::{Event, Progress, Vertex, encode_events, now};
 pub use server::Server;

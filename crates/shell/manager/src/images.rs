@@ -5,15 +5,18 @@
 
 use std::time::Duration;
 
-use dispatch::{ImageSource, Transfers, may_fetch};
+use dispatch::{
+    ImageSource, Transfers, decide_name, decide_offer, decide_prune, decide_withdrawal, may_fetch,
+};
 use ports::{Clock, Store};
-use state::{Author, Change, ChangeSet, Proposal, Snapshot};
+use state::{Author, Change, ChangeSet, Proposal};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
-use types::{ErrorCode, Fault, ImageOrigin, NodeId, SharedImage, limits};
+use types::{ErrorCode, Fault, Node, NodeId, limits};
 use wire::v1::image_report::Report;
 use wire::v1::{ImageReport, PeerReply, PeerRequest};
 
+use crate::authorize::removed;
 use crate::fault_of_proposal;
 use crate::peers::{Exchange, refusal};
 
@@ -37,29 +40,40 @@ impl Drop for Transfer {
 impl Exchange {
     pub(crate) async fn take_report(&self, node: NodeId, report: ImageReport) -> Result<(), Fault> {
         let store = &self.api.store;
+        // Otherwise two workers could both find a name free, or two keepers both prune.
+        let _turn = self.reporting.lock().await;
         store.read_barrier().await.map_err(|error| fault_of_proposal(&error))?;
         let view = store.snapshot();
         if view.format_level() < limits::PEERS_LEVEL {
             let message = "images reach other nodes once all managers are upgraded";
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
-        let record = match report.report.ok_or_else(|| Fault::invalid("report", "is missing"))? {
-            Report::Offered(image) if view.image_named(&image.name).is_some() => None,
-            Report::Named(image) | Report::Offered(image) => named(&view, node, image.try_into()?),
+        let sender = view.node(node).ok_or_else(|| removed(node))?;
+        let records = match report.report.ok_or_else(|| Fault::invalid("report", "is missing"))? {
+            Report::Named(image) => Vec::from_iter(decide_name(&view, sender, image.try_into()?)?),
+            Report::Offered(image) => {
+                Vec::from_iter(decide_offer(&view, sender, image.try_into()?)?)
+            }
             Report::Withdrawn(key) => {
-                let known = view.image_named(&key.name).filter(|known| known.id == key.id);
-                known.map(|known| SharedImage { is_current: false, ..(**known).clone() })
+                Vec::from_iter(decide_withdrawal(&view, sender, &(key.name, key.id)))
+            }
+            Report::Pruning(id) => {
+                let has_copy = |other: &Node| self.transfers.borrow().has_copy(other, &id);
+                decide_prune(&view, sender, &id, has_copy)?
             }
             Report::Fetched(image) => {
                 if may_fetch(&view, node, &image) {
                     let now = self.api.clock.monotonic();
                     self.transfers.send_modify(|transfers| transfers.fetched(image, node, now));
                 }
-                None
+                Vec::new()
             }
         };
-        let Some(record) = record else { return Ok(()) };
-        let atom = ChangeSet::one(Author::Api, Change::SetImage(Box::new(record)));
+        if records.is_empty() {
+            return Ok(());
+        }
+        let changes = records.into_iter().map(Box::new).map(Change::SetImage).collect();
+        let atom = ChangeSet { author: Author::Api, changes };
         let applied = store.propose(Proposal::new(self.api.now(), vec![atom])).await;
         let results = applied.map_err(|error| fault_of_proposal(&error))?.results;
         results.into_iter().try_for_each(|result| result.map_err(|refusal| refusal.to_fault()))
@@ -86,7 +100,8 @@ impl Exchange {
             };
             let mut source = ImageSource::None;
             self.transfers.send_if_modified(|transfers| {
-                source = transfers.choose(&view, image, is_usable);
+                let waited = transfers.wait(image, to, self.api.clock.monotonic());
+                source = transfers.choose(&view, image, waited, is_usable);
                 if let (ImageSource::Node(from), false) = (source, request.probe) {
                     transfers.begin(image, from, to);
                 }
@@ -113,12 +128,4 @@ impl Exchange {
             }
         }
     }
-}
-
-/// The record for a name that a node has given; `None`: the stored one says as much.
-fn named(view: &Snapshot, node: NodeId, image: SharedImage) -> Option<SharedImage> {
-    let is_known = view.image_named(&image.name).is_some_and(|known| {
-        known.id == image.id && (known.origin == image.origin || known.origin == ImageOrigin::Built)
-    });
-    (!is_known).then(|| SharedImage { node, is_current: true, keepers: vec![node], ..image })
 }

@@ -4,6 +4,7 @@
 //! Does not know: what the nodes say to each other.
 //! Invariant: the called node learns the caller from its certificate, never from its words.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
@@ -13,12 +14,12 @@ use pki::TlsConn;
 use ports::peers::PeerStream;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_stream::{Stream, StreamExt};
 use tonic::transport::server::Connected;
-use types::NodeId;
+use types::{NodeId, NodeRole};
 use wire::v1::{PeerCall, PeerReply, PeerRequest};
 
 use crate::ClusterApi;
@@ -28,6 +29,8 @@ use crate::options::CALL_LIMIT;
 pub const PROTOCOL: &[u8] = b"shoal-peer";
 /// Streams at a time, those that wait for a sender included.
 const STREAMS_MAX: usize = 4_096;
+/// One node's share of them, so that it cannot lock the others out.
+const STREAMS_PER_NODE_MAX: usize = STREAMS_MAX / 8;
 /// Of the first messages.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 /// Four records of TLS.
@@ -41,41 +44,68 @@ pub type PeerAnswerer = Arc<dyn Fn(PeerCall, PeerStream) -> BoxFuture<'static, (
 pub struct Exchange {
     pub(crate) api: ClusterApi,
     pub(crate) transfers: watch::Sender<Transfers>,
+    /// Held while a report about an image is decided and stored.
+    pub(crate) reporting: Arc<Mutex<()>>,
     node: NodeId,
     answerer: PeerAnswerer,
+}
+
+/// Counts the open streams of each node.
+#[derive(Default)]
+struct StreamShares(BTreeMap<NodeId, Arc<()>>);
+
+impl StreamShares {
+    /// The stream counts until the returned value is dropped. `None` if the node has its share.
+    fn take(&mut self, node: NodeId) -> Option<Arc<()>> {
+        self.0.retain(|_, streams| Arc::strong_count(streams) > 1);
+        let streams = self.0.entry(node).or_default();
+        (Arc::strong_count(streams) <= STREAMS_PER_NODE_MAX).then(|| Arc::clone(streams))
+    }
 }
 
 impl Exchange {
     #[must_use]
     pub fn new(api: ClusterApi, node: NodeId, answerer: PeerAnswerer) -> Self {
-        Self { api, transfers: watch::Sender::default(), node, answerer }
+        Self { api, transfers: watch::Sender::default(), reporting: Arc::default(), node, answerer }
     }
 
     /// Takes connections until the stream of them ends.
     pub async fn serve(self, incoming: impl Stream<Item = io::Result<TlsConn>>) {
         let (mut incoming, mut streams) = (std::pin::pin!(incoming), JoinSet::new());
+        let mut shares = StreamShares::default();
         while let Some(accepted) = incoming.next().await {
             while streams.try_join_next().is_some() {}
             let Some(connection) = accepted.ok().filter(|_| streams.len() < STREAMS_MAX) else {
                 continue;
             };
+            let from = connection.connect_info().identity.map(|identity| NodeId(identity.node));
+            let from = from.filter(|from| self.api.snapshot().node(*from).is_some());
+            let Some((from, share)) = from.and_then(|from| Some((from, shares.take(from)?))) else {
+                continue;
+            };
             let exchange = self.clone();
             streams.spawn(async move {
-                if let Err(error) = exchange.take(connection).await {
+                let _share = share;
+                if let Err(error) = exchange.take(from, connection).await {
                     tracing::debug!(%error, "a stream between nodes has ended");
                 }
             });
         }
     }
 
-    async fn take(&self, connection: TlsConn) -> io::Result<()> {
-        let from = connection.connect_info().identity.map(|identity| NodeId(identity.node));
-        let from = from.filter(|from| self.api.snapshot().node(*from).is_some());
-        let from = from.ok_or_else(|| io::Error::other("the caller is no node of the cluster"))?;
+    async fn take(&self, from: NodeId, connection: TlsConn) -> io::Result<()> {
         let mut stream: PeerStream = Box::new(connection);
         let first = timeout(CALL_LIMIT.as_duration(), read_frame(&mut stream, MESSAGE_BYTES_MAX));
         let request = PeerRequest::decode(&*first.await??)?;
         if let Some(to) = NodeId::from_bytes(&request.node) {
+            if !request.image.is_empty() {
+                let role = self.api.snapshot().node(from).map(|node| node.role);
+                if role != Some(NodeRole::Manager) {
+                    let reply = refusal("only a manager may choose the sender of an image");
+                    return write_frame(&mut stream, &reply.encode_to_vec()).await;
+                }
+                return self.connect(stream, from, to, request.image).await;
+            }
             // This node's own keeper judges for itself: a follower's copy of the state may be
             // behind.
             let is_holder = self
@@ -169,4 +199,21 @@ pub async fn read_frame(stream: &mut PeerStream, bytes_max: usize) -> io::Result
     let mut bytes = vec![0; length];
     stream.read_exact(&mut bytes).await?;
     Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use testkit::node_id;
+
+    use super::*;
+
+    #[test]
+    fn one_node_cannot_hold_all_streams() {
+        let mut shares = StreamShares::default();
+        let mut held: Vec<_> = (0..STREAMS_MAX).map_while(|_| shares.take(node_id("a"))).collect();
+        assert_eq!(held.len(), STREAMS_PER_NODE_MAX);
+        assert!(shares.take(node_id("b")).is_some());
+        held.pop();
+        assert!(shares.take(node_id("a")).is_some());
+    }
 }

@@ -1,17 +1,19 @@
 //! Images that reach every node: the meaning of a name on this one.
 //!
 //! Owns: the order of this node's store, the registry and other nodes.
-//! Does not know: which node sends. Invariant: a name that was built in the cluster never comes
-//! from a registry.
+//! Does not know: which node sends. Invariant: a name that a manager has built never comes from a
+//! registry, and a worker's image is used only where no registry has the name.
 
 mod ledger;
 mod names;
+mod prune;
 mod spares;
 mod transfer;
+mod trust;
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -25,13 +27,15 @@ use crate::Node;
 use ledger::LedgerFile;
 
 /// A registry that is silent for so long counts as away, if another node has the image.
-const REGISTRY_MAX: Duration = Duration::from_secs(5);
+pub const REGISTRY_MAX: Duration = Duration::from_secs(5);
 
 pub(crate) struct Images {
     pub table: watch::Sender<Option<SharedImages>>,
     ledger: LedgerFile,
     /// Keeps reports about names in their order.
     announcing: Mutex<()>,
+    /// Whether this node was a manager when it last made its reports.
+    was_manager: AtomicBool,
     fetches: Mutex<BTreeMap<String, Weak<Mutex<()>>>>,
     sent_bytes: AtomicU64,
     received_bytes: Arc<AtomicU64>,
@@ -43,6 +47,7 @@ impl Images {
             table: watch::Sender::default(),
             ledger: LedgerFile::open(data_dir),
             announcing: Mutex::default(),
+            was_manager: AtomicBool::new(false),
             fetches: Mutex::default(),
             sent_bytes: AtomicU64::new(0),
             received_bytes: Arc::default(),
@@ -52,7 +57,8 @@ impl Images {
     /// `true` if other nodes may ask for the image by its ID. Any node can make a record with any
     /// ID, so a record alone does not open an image that may have needed a login.
     pub(crate) fn is_shared(&self, image: &ImageRecord) -> bool {
-        !is_of_registry(image) || self.ledger.read().knows(&image.id)
+        let ledger = self.ledger.read();
+        !is_of_registry(image) && !ledger.pulled.contains(&image.id) || ledger.knows(&image.id)
     }
 
     /// One fetch of an image at a time.
@@ -95,29 +101,77 @@ impl Node {
         provided.map(drop).map_err(|error| Fault::new(ErrorCode::Unavailable, error.to_string()))
     }
 
+    /// As [`Self::provide_image`], for a build. It never fetches a worker's image, and returns the
+    /// image on this node that the build may use.
+    pub async fn provide_for_build(&self, reference: &str) -> Result<Option<ImageRecord>, Fault> {
+        let provided = async {
+            match self.runnable_image(reference) {
+                Some(record) if record.is_from_worker() => {
+                    self.replace_unverified(reference, None).await
+                }
+                _ => drop(self.provide_shared(reference, None).await?),
+            }
+            self.runtime.find_image(reference).await
+        };
+        let local = provided.await;
+        let local = local.map_err(|error| Fault::new(ErrorCode::Unavailable, error.to_string()))?;
+        Ok(local.filter(|image| !self.is_copy_from_worker(image)))
+    }
+
     /// `false`: the reference means no image of the cluster.
     async fn provide_shared(
         &self,
         reference: &str,
         login: Option<RegistryAuth>,
     ) -> Result<bool, RuntimeError> {
-        let Some(record) = self.runnable_image(reference) else { return Ok(false) };
-        let local = self.runtime.find_image(reference).await?;
-        if local.as_ref().is_some_and(|local| local.id == record.id) {
+        let is_shared = self.follow_record(reference, login.clone()).await?;
+        self.replace_unverified(reference, login).await;
+        Ok(is_shared)
+    }
+
+    /// Makes the reference mean what the cluster's record says, if there is one that prevails.
+    async fn follow_record(
+        &self,
+        reference: &str,
+        login: Option<RegistryAuth>,
+    ) -> Result<bool, RuntimeError> {
+        let record = match self.runnable_image(reference) {
+            Some(record) if self.prevails(&record, reference, login).await? => record,
+            _ => return self.untag_copy_from_worker(reference).await.map(|()| false),
+        };
+        if self.runtime.find_image(reference).await?.is_some_and(|local| local.id == record.id) {
             return Ok(true);
         }
-        if reference.contains('@') {
-            self.fetch_shared(&record).await?;
-            return self.runtime.add_image_digest(&record.id, reference).await.map(|()| true);
-        }
-        if record.origin == ImageOrigin::Loaded
-            && (local.as_ref().is_some_and(is_of_registry)
-                || self.registry_has(reference, login).await)
-        {
-            return Ok(false);
-        }
         self.fetch_shared(&record).await?;
-        self.take_name(&record).await.map(|()| true)
+        match reference.contains('@') {
+            true => self.runtime.add_image_digest(&record.id, reference).await.map(|()| true),
+            false => self.take_name(&record).await.map(|()| true),
+        }
+    }
+
+    /// `true` if the cluster's record wins over this node's own image and over the registry's.
+    async fn prevails(
+        &self,
+        record: &SharedImage,
+        reference: &str,
+        login: Option<RegistryAuth>,
+    ) -> Result<bool, RuntimeError> {
+        let local = self.runtime.find_image(reference).await?;
+        let is_here = local.as_ref().is_some_and(|local| local.id == record.id);
+        let is_pinned = reference.contains('@');
+        if !record.is_from_worker() {
+            if is_here || is_pinned || record.origin == ImageOrigin::Built {
+                return Ok(true);
+            }
+            let is_pulled = local.as_ref().is_some_and(is_of_registry);
+            return Ok(!is_pulled && !self.registry_has(reference, login).await);
+        }
+        match local {
+            Some(_) if is_pinned => Ok(is_here),
+            Some(local) if !self.has_name_from_peer(&local, &record.name) => Ok(is_here),
+            _ if !is_pinned && ImageName::is_written_with_registry(reference) => Ok(false),
+            _ => Ok(!self.registry_has(reference, login).await),
+        }
     }
 
     async fn registry_has(&self, reference: &str, login: Option<RegistryAuth>) -> bool {

@@ -58,6 +58,7 @@ use wiring::{ManagerPart, Parts};
 
 pub use calls::{CallAnswerer, Connection};
 pub use describe::Machine;
+pub use images::REGISTRY_MAX;
 pub use manager::ClusterApi;
 pub use requests::{FirstManager, InitOptions, JoinOptions, JoinedNode};
 pub use restore::export_cluster;

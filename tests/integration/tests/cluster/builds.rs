@@ -18,14 +18,23 @@ fn build(host: &Host, command: &str) -> anyhow::Result<String> {
 }
 
 const NOISE: &str = "head -c 3000000 /dev/urandom >noise";
+const OTHER_NOISE: &str = "head -c 3000 /dev/urandom >noise";
 
 #[test]
-fn a_node_takes_the_cache_of_another_until_it_is_pruned() {
+fn a_node_takes_the_cache_of_a_manager_until_it_is_pruned() {
     let lab = joined(1, 1).unwrap();
-    let first = build(lab.host(2), NOISE).unwrap();
-    assert_eq!(build(lab.host(1), NOISE).unwrap(), first);
-    run(lab.host(1), "builder prune -af");
-    assert_ne!(build(lab.host(1), NOISE).unwrap(), first);
+    let (manager, worker) = (lab.host(1), lab.host(2));
+    let of_worker = build(worker, NOISE).unwrap();
+    let of_manager = build(manager, NOISE).unwrap();
+    assert_ne!(of_manager, of_worker, "a worker's image is no cache for others");
+    let first = build(manager, OTHER_NOISE).unwrap();
+    wait_until("the manager's image on the worker", SHORT, || {
+        Ok(worker.shoal(&["image", "inspect", &first])?.code == 0)
+    })
+    .unwrap();
+    assert_eq!(build(worker, OTHER_NOISE).unwrap(), first);
+    run(worker, "builder prune -af");
+    assert_ne!(build(worker, OTHER_NOISE).unwrap(), first);
 }
 
 #[test]
@@ -35,9 +44,12 @@ fn a_labelled_node_builds_for_every_manager() {
     let wrong = lab.host(1).shoal(&["node", "update", "--label-add", "shoal.builder=yes", "h3"]);
     assert!(wrong.unwrap().failure().unwrap().contains("write true or false"));
     run(lab.host(1), "node update --label-add shoal.builder=true h3");
+    // The builder needs no authority of its own for this.
+    run(lab.host(1), "swarm update --worker-images off");
     for manager in [lab.host(1), lab.host(2)] {
         let id = build(manager, &format!("echo {} >out", manager.name())).unwrap();
         assert_eq!(run(manager, &format!("run --rm {id} sh -c cat<out")), manager.name());
+        assert_eq!(run(lab.host(3), "run --rm my/app sh -c cat<out"), manager.name());
     }
     let failure = build(lab.host(2), "exit 3").unwrap_err().to_string();
     assert!(failure.contains(">>> RUN exit 3"), "{failure}");

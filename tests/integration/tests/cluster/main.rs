@@ -60,3 +60,4 @@ mod volume_data;
 mod volume_places;
 mod waits;
 mod worker_cut_off;
+mod worker_images;

@@ -14,7 +14,7 @@ pub(crate) fn run(host: &Host, line: &str) -> String {
 }
 
 /// Hosts without images, of which the first `members` are a cluster with one manager.
-fn cluster(hosts: usize, members: usize) -> Lab {
+pub(crate) fn cluster(hosts: usize, members: usize) -> Lab {
     let lab = Lab::new(hosts).unwrap();
     for host in lab.hosts() {
         host.start_with(&["--metrics-addr", &format!("0.0.0.0:{PORT}")]);
@@ -26,7 +26,7 @@ fn cluster(hosts: usize, members: usize) -> Lab {
     lab
 }
 
-fn load(host: &Host) {
+pub(crate) fn load(host: &Host) {
     let archive = host.folder().join("whoami.tar");
     let whoami = program("whoami", "WHOAMI_BIN", true).unwrap();
     assert!(
@@ -42,7 +42,7 @@ fn load(host: &Host) {
 }
 
 /// Makes an image with one more layer of so many random bytes, and returns its ID.
-fn make(host: &Host, base: &str, name: &str, bytes: u64) -> String {
+pub(crate) fn make(host: &Host, base: &str, name: &str, bytes: u64) -> String {
     let dir = host.folder().join("context");
     std::fs::create_dir_all(&dir).unwrap();
     let path = dir.join("noise");
@@ -57,11 +57,11 @@ fn make(host: &Host, base: &str, name: &str, bytes: u64) -> String {
         .to_owned()
 }
 
-fn has(host: &Host, image: &str) -> bool {
+pub(crate) fn has(host: &Host, image: &str) -> bool {
     host.shoal(&["image", "inspect", image]).unwrap().code == 0
 }
 
-fn wait_for_copies(lab: &Lab, image: &str, count: usize) {
+pub(crate) fn wait_for_copies(lab: &Lab, image: &str, count: usize) {
     let copies = || lab.hosts().iter().filter(|host| has(host, image)).count();
     wait_until(&format!("{count} copies"), SHORT, || Ok(copies() == count)).unwrap();
 }
@@ -88,14 +88,15 @@ fn an_image_outlives_the_node_that_made_it() {
     let made = manager
         .docker(lab.folder(), &["service", "create", "-d", "--name", "web", "--replicas", "6", APP])
         .unwrap();
-    assert_eq!((made.code, made.err.as_str()), (0, ""));
+    let warning = format!("image {APP}:latest comes from worker h3\n");
+    assert_eq!((made.code, made.err), (0, warning));
     manager.wait_for_running("web", 6, LONG).unwrap();
     assert_eq!(manager.spread("web").unwrap().len(), 3);
     assert!(run(manager, "service inspect web").contains(&format!("{APP}:latest@{id}")));
 
     // The name moves on, and the service keeps the image that it has pinned.
-    run(lab.host(2), &format!("create --name source {APP}"));
-    let newer = run(lab.host(2), &format!("commit source {APP}"));
+    run(manager, &format!("create --name source {APP}"));
+    let newer = run(manager, &format!("commit source {APP}"));
     builder.cut().unwrap();
     builder.kill().unwrap();
     late.join(manager, "worker").unwrap();

@@ -132,6 +132,10 @@ pub(crate) struct Settings {
     /// How many older snapshots each manager keeps, at most 100 [default: 0]
     #[arg(long, value_name = "N")]
     pub(crate) max_snapshots: Option<u64>,
+    /// Whether images built or loaded on a worker can run on other nodes. Turn this off in
+    /// production [default: on]
+    #[arg(long, value_name = "MODE", value_parser = ["on", "off"])]
+    pub(crate) worker_images: Option<String>,
 }
 
 impl Settings {
@@ -142,6 +146,7 @@ impl Settings {
             && self.task_history_limit.is_none()
             && self.snapshot_interval.is_none()
             && self.max_snapshots.is_none()
+            && self.worker_images.is_none()
     }
 }
 
@@ -450,6 +455,9 @@ fn apply(spec: &mut ClusterSpec, settings: &Settings) {
     spec.task_history_limit = settings.task_history_limit.unwrap_or(spec.task_history_limit);
     spec.snapshot_interval = settings.snapshot_interval.unwrap_or(spec.snapshot_interval);
     spec.snapshots_kept = settings.max_snapshots.unwrap_or(spec.snapshots_kept);
+    if let Some(mode) = &settings.worker_images {
+        spec.labels.insert(types::wishes::WORKER_IMAGES.to_owned(), mode.clone());
+    }
 }
 
 pub(super) fn availability(argument: Availability) -> types::Availability {

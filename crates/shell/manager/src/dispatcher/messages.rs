@@ -210,7 +210,10 @@ pub(crate) fn images(
     let mut message = v1::SharedImages { full: known.is_none(), epoch, ..Default::default() };
     for ((name, id), image) in view.image_table().changes_since(&known.unwrap_or_default()) {
         match image {
-            Some(image) => message.changed.push(image.into()),
+            Some(image) => {
+                let named_by = view.namer_of(image) as i32;
+                message.changed.push(v1::SharedImage { named_by, ..image.into() });
+            }
             None => message.removed.push(v1::ImageKey { name: name.clone(), id: id.clone() }),
         }
     }

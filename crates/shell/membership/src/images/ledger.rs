@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use agent::SharedImages;
 use ports::runtime::RuntimeError;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
@@ -23,6 +24,15 @@ pub(super) struct Ledger {
     pub withdrawn: BTreeSet<ImageKey>,
     /// Copies that go with their records.
     pub received: BTreeSet<ImageKey>,
+    /// Copies from before a restore or from another cluster. They are never removed automatically.
+    pub received_earlier: BTreeSet<ImageKey>,
+    /// IDs of the copies that a worker named.
+    pub from_workers: BTreeSet<String>,
+    /// IDs of a registry's images that came from a manager without a provable digest.
+    pub pulled: BTreeSet<String>,
+    /// Names that this worker may not change for the cluster, and so has changed only for itself.
+    /// Each has the ID that the cluster's name had then; a later build of its holder counts again.
+    pub local: BTreeMap<String, Option<String>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -30,6 +40,9 @@ pub(super) struct OwnName {
     pub id: String,
     pub origin: ImageOrigin,
     pub claim: Claim,
+    /// The version of the cluster's record, once this node has seen it.
+    #[serde(default)]
+    pub version: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,21 +59,78 @@ impl Ledger {
         self.own.values().any(|own| own.id == id) || self.received.iter().any(|key| key.1 == id)
     }
 
+    /// `true` if the image has this name here because it was fetched from another node.
+    pub(super) fn is_copy(&self, key: &ImageKey) -> bool {
+        self.received.contains(key) || self.received_earlier.contains(key)
+    }
+
     /// `true` if a report is on its way that ends the record.
+    pub(super) fn is_ending(&self, record: &SharedImage) -> bool {
+        let replaces = |own: &OwnName| {
+            let is_offered = !self.local.contains_key(&record.name);
+            own.id != record.id
+                && (own.claim == Claim::Named || is_offered && own.version > record.version)
+        };
+        self.own.get(&record.name).is_some_and(replaces) || self.withdrawn.contains(&record.key())
+    }
+
+    /// `true` if the record's name means something else on this node.
     pub(super) fn overrules(&self, record: &SharedImage) -> bool {
-        let own = self.own.get(&record.name);
-        own.is_some_and(|own| own.claim == Claim::Named && own.id != record.id)
-            || self.withdrawn.contains(&record.key())
+        self.is_ending(record)
+            || self.local.get(&record.name).is_some_and(|id| id.as_ref() == Some(&record.id))
     }
 
     /// Another cluster, or one restored from a backup, may not know this node's names, and its
     /// lack of a record is no reason to remove a copy.
     pub(super) fn enter(&mut self, scope: String) {
-        if std::mem::replace(&mut self.scope, scope) != self.scope {
-            self.received.clear();
-            let announced = self.own.values_mut().filter(|own| own.claim == Claim::Announced);
-            announced.for_each(|own| own.claim = Claim::Offered);
+        let before = std::mem::replace(&mut self.scope, scope);
+        if before == self.scope {
+            return;
         }
+        self.received_earlier.append(&mut self.received);
+        self.local.clear();
+        let is_same_cluster = before.split('/').next() == self.scope.split('/').next();
+        for own in self.own.values_mut() {
+            if own.claim == Claim::Announced {
+                own.claim = Claim::Offered;
+            }
+            if !is_same_cluster {
+                own.version = 0;
+            }
+        }
+    }
+
+    /// Offers the names again that were rejected while this node was a worker.
+    pub(super) fn offer_local_names(&mut self) {
+        for name in std::mem::take(&mut self.local).into_keys() {
+            if let Some(own) = self.own.get_mut(&name).filter(|own| own.claim == Claim::Announced) {
+                own.claim = Claim::Offered;
+            }
+        }
+    }
+
+    /// Notes the facts of the table that this node still needs when the records are gone.
+    pub(super) fn learn(&mut self, table: &SharedImages) {
+        for (name, own) in self.own.iter_mut().filter(|(_, own)| own.claim == Claim::Announced) {
+            if let Some(record) = table.records.get(&(name.clone(), own.id.clone())) {
+                own.version = record.version;
+            }
+        }
+        let copies = || self.received.iter().chain(&self.received_earlier);
+        let is_from_worker =
+            |key: &&ImageKey| table.records.get(*key).is_some_and(SharedImage::is_from_worker);
+        self.from_workers.extend(copies().filter(is_from_worker).map(|key| key.1.clone()));
+        let ids: BTreeSet<&String> = copies().map(|key| &key.1).collect();
+        self.from_workers.retain(|id| ids.contains(id));
+    }
+
+    /// Forgets an image that has been deleted here, without withdrawing its names.
+    pub(super) fn forget(&mut self, id: &str) {
+        for (name, _) in self.own.extract_if(.., |_, own| own.id == id) {
+            self.local.remove(&name);
+        }
+        self.received_earlier.retain(|key| key.1 != id);
+        self.pulled.remove(id);
     }
 }
 
@@ -108,5 +178,35 @@ impl LedgerFile {
                 problem: format!("{error:#}"),
             }
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_of_format_3_is_read_whole() {
+        let text = r#"{"scope":"c/1","own":{"n":{"id":"i","origin":"Built","claim":"Announced"}},
+            "withdrawn":[["w","j"]],"received":[["r","k"]]}"#;
+        let ledger: Ledger = serde_json::from_str(text).unwrap();
+        assert_eq!((ledger.own["n"].claim, ledger.own["n"].version), (Claim::Announced, 0));
+        assert!(ledger.knows("i") && ledger.knows("k") && ledger.withdrawn.len() == 1);
+    }
+
+    #[test]
+    fn versions_count_only_in_the_cluster_that_gave_them() {
+        let own = OwnName {
+            id: "i".into(),
+            origin: ImageOrigin::Built,
+            claim: Claim::Announced,
+            version: 7,
+        };
+        for (scope, version) in [("c/2", 7), ("d/1", 0)] {
+            let own = BTreeMap::from([("n".to_owned(), own.clone())]);
+            let mut ledger = Ledger { scope: "c/1".into(), own, ..Ledger::default() };
+            ledger.enter(scope.into());
+            assert_eq!((ledger.own["n"].claim, ledger.own["n"].version), (Claim::Offered, version));
+        }
     }
 }

@@ -3,10 +3,13 @@
 //! Owns: their reports, also those that had to wait for a cluster or a leader.
 //! Does not know: copies. Invariant: a report leaves the ledger only after the leader has it.
 
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use agent::SharedImages;
 use ports::runtime::{Runtime, RuntimeError};
+use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 use types::{ErrorCode, Fault, ImageName, ImageOrigin, NodeId, SharedImage};
 use wire::v1::image_report::Report;
@@ -16,50 +19,94 @@ use super::ledger::{Claim, OwnName};
 use crate::{Node, join};
 
 /// A user waits so long for the leader; then the report is made later.
-const REPORT_MAX: Duration = Duration::from_secs(10);
+pub(super) const REPORT_MAX: Duration = Duration::from_secs(10);
 /// For a stored record to come back to this node.
 const ECHO_MAX: Duration = Duration::from_secs(2);
+
+/// Names that the leader has rejected, with its reasons.
+type Rejections = BTreeMap<String, Fault>;
 
 impl Node {
     /// Lets a name of this node mean its image on every node, and returns once it does. Outside a
     /// cluster that is remembered for the next one.
     ///
     /// # Errors
-    /// The leader cannot be told just now; it is told later.
+    /// The leader cannot be told just now, and is told later. Or this node is a worker that may not
+    /// have the name, which then means the image only here.
     pub async fn share_image(&self, name: &str, origin: ImageOrigin) -> Result<(), Fault> {
         let Some(name) = ImageName::parse(name)?.tagged() else { return Ok(()) };
         let Some(image) = self.runtime.find_image(&name).await.map_err(internal)? else {
             return Ok(());
         };
-        let claim = match self.shared_image(&name) {
-            Some(known) if known.id == image.id && known.origin == origin => Claim::Announced,
+        let known = self.shared_image(&name).filter(|known| known.id == image.id);
+        let says_as_much = |known: &SharedImage| {
+            // A manager that names a worker's image vouches for it.
+            known.origin == origin
+                && !(known.is_from_worker() && self.is_manager())
+                && known.pruned_by.is_empty()
+        };
+        let claim = match &known {
+            Some(known) if says_as_much(known) => Claim::Announced,
             _ if self.facts_now().is_none_or(|facts| facts.member) => Claim::Named,
             _ => Claim::Offered,
         };
+        let version = known.map_or(0, |known| known.version);
+        // Taken before the change, so that a rejection reaches this user and not only the log.
+        let turn = timeout(REPORT_MAX, self.images.announcing.lock()).await;
         let noted = self.images.ledger.change(|ledger| {
-            ledger.received.remove(&(name.clone(), image.id.clone()));
-            ledger.own.insert(name, OwnName { id: image.id, origin, claim });
+            let key = (name.clone(), image.id.clone());
+            ledger.received.remove(&key);
+            ledger.received_earlier.remove(&key);
+            ledger.local.remove(&name);
+            ledger.own.insert(name.clone(), OwnName { id: image.id, origin, claim, version });
         });
         noted.await.map_err(internal)?;
-        self.announce_now().await
+        match self.announce_now(turn.ok()).await?.remove(&name) {
+            Some(rejection) => Err(stays_here(&rejection.message)),
+            None => Ok(()),
+        }
     }
 
-    /// Ends the cluster's meaning of a name, and with it the spare copies.
+    /// Ends the cluster's meaning of a name, and with it the spare copies. A worker does that only
+    /// for its own names; any other name keeps its meaning on the other nodes.
     ///
     /// # Errors
-    /// As [`Self::share_image`].
+    /// The leader cannot be told just now; it is told later.
     pub async fn withdraw_image(&self, name: &str) -> Result<(), Fault> {
         let parsed = ImageName::parse(name)?;
         let Some(name) = parsed.tagged() else { return Ok(()) };
         let record =
             self.images.table.borrow().as_ref().and_then(|table| table.meant_by(&parsed).cloned());
+        let local = self.runtime.find_image(&name).await.map_err(internal)?;
         let noted = self.images.ledger.change(|ledger| {
+            ledger.local.remove(&name);
             let own = ledger.own.remove(&name).filter(|own| own.claim != Claim::Offered);
-            ledger.withdrawn.extend(own.map(|own| (name, own.id)));
-            ledger.withdrawn.extend(record.map(|record| record.key()));
+            match record {
+                Some(record) if !self.may_withdraw(&record) => {
+                    ledger.local.extend(local.map(|_| (name, Some(record.id))));
+                }
+                record => {
+                    ledger.withdrawn.extend(own.map(|own| (name, own.id)));
+                    ledger.withdrawn.extend(record.map(|record| record.key()));
+                }
+            }
         });
         noted.await.map_err(internal)?;
-        self.announce_now().await
+        let turn = timeout(REPORT_MAX, self.images.announcing.lock()).await;
+        self.announce_now(turn.ok()).await.map(drop)
+    }
+
+    /// `true` if the leader would let this node end the record's name.
+    pub fn may_withdraw(&self, record: &SharedImage) -> bool {
+        let own = self.facts_now().and_then(|facts| facts.node);
+        // A leader of format 3 sends no rank, and lets every node withdraw.
+        self.is_manager()
+            || record.named_by.is_none()
+            || record.is_from_worker() && Some(record.node) == own
+    }
+
+    fn is_manager(&self) -> bool {
+        self.facts_now().is_some_and(|facts| facts.manager)
     }
 
     /// The origin that a further name of the image has; `None` for an image of a registry.
@@ -79,27 +126,40 @@ impl Node {
         self.images.is_shared(image).then_some(origin)
     }
 
-    async fn announce_now(&self) -> Result<(), Fault> {
+    /// `turn` is `None` if the reports before have not ended in time.
+    async fn announce_now(&self, turn: Option<MutexGuard<'_, ()>>) -> Result<Rejections, Fault> {
         // Without a table this is no cluster, or one whose managers do not know images yet.
         if self.images.table.borrow().is_none() {
-            return Ok(());
+            return Ok(Rejections::new());
         }
-        let announced =
-            timeout(REPORT_MAX, self.announce()).await.unwrap_or_else(|_| Err(no_leader()));
-        announced.map_err(|fault| {
+        let announced = match turn {
+            Some(turn) => timeout(REPORT_MAX, self.announce_in(turn)).await.ok(),
+            None => None,
+        };
+        announced.unwrap_or_else(|| Err(no_leader())).map_err(|fault| {
             Fault::new(fault.code, format!("other nodes learn of this later: {fault}"))
         })
     }
 
     /// Makes all reports that are due.
     pub(super) async fn announce(&self) -> Result<(), Fault> {
-        let _turn = self.images.announcing.lock().await;
+        self.announce_in(self.images.announcing.lock().await).await.map(drop)
+    }
+
+    async fn announce_in(&self, _turn: MutexGuard<'_, ()>) -> Result<Rejections, Fault> {
+        let mut rejections = Rejections::new();
         let epoch = self.images.table.borrow().as_ref().map(|table| table.epoch);
-        let Some((epoch, member)) = epoch.zip(self.member().await) else { return Ok(()) };
+        let Some((epoch, member)) = epoch.zip(self.member().await) else { return Ok(rejections) };
         let (identity, file) = (member.tls.identity(), &self.images.ledger);
-        file.change(|ledger| ledger.enter(format!("{}/{epoch}", identity.cluster)))
-            .await
-            .map_err(internal)?;
+        let is_manager = self.is_manager();
+        let was_manager = self.images.was_manager.swap(is_manager, Ordering::Relaxed);
+        let entered = file.change(|ledger| {
+            ledger.enter(format!("{}/{epoch}", identity.cluster));
+            if is_manager && !was_manager {
+                ledger.offer_local_names();
+            }
+        });
+        entered.await.map_err(internal)?;
         let ledger = file.read();
         for key in &ledger.withdrawn {
             self.report_image(Report::Withdrawn(ImageKey {
@@ -111,20 +171,39 @@ impl Node {
             file.change(|ledger| _ = ledger.withdrawn.remove(key)).await.map_err(internal)?;
         }
         for (name, own) in ledger.own.iter().filter(|(_, own)| own.claim != Claim::Announced) {
-            self.announce_name(NodeId(identity.node), name, own).await?;
+            let rejection = self.announce_name(NodeId(identity.node), name, own).await?;
+            let held = rejection.as_ref().map(|_| self.id_of_name(name));
             let noted = file.change(|ledger| {
                 if let Some(known) = ledger.own.get_mut(name).filter(|known| *known == own) {
                     known.claim = Claim::Announced;
+                    ledger.local.extend(held.map(|id| (name.clone(), id)));
                 }
             });
             noted.await.map_err(internal)?;
+            rejections.extend(rejection.map(|fault| (name.clone(), fault)));
         }
-        Ok(())
+        let learned = file.change(|ledger| {
+            if let Some(table) = self.images.table.borrow().as_ref().filter(|t| t.epoch == epoch) {
+                ledger.learn(table);
+            }
+        });
+        learned.await.map(|()| rejections).map_err(internal)
     }
 
-    async fn announce_name(&self, node: NodeId, name: &str, own: &OwnName) -> Result<(), Fault> {
+    fn id_of_name(&self, name: &str) -> Option<String> {
+        let name = ImageName::parse(name).ok()?;
+        Some(self.images.table.borrow().as_ref()?.meant_by(&name)?.id.clone())
+    }
+
+    /// Returns the leader's rejection, which would come again if the report were repeated.
+    async fn announce_name(
+        &self,
+        node: NodeId,
+        name: &str,
+        own: &OwnName,
+    ) -> Result<Option<Fault>, Fault> {
         let image = self.runtime.find_image(name).await.map_err(internal)?;
-        let Some(image) = image.filter(|image| image.id == own.id) else { return Ok(()) };
+        let Some(image) = image.filter(|image| image.id == own.id) else { return Ok(None) };
         let record = SharedImage {
             name: name.to_owned(),
             id: image.id,
@@ -133,21 +212,28 @@ impl Node {
             node,
             is_current: true,
             keepers: Vec::new(),
+            named_by: None,
+            version: own.version,
+            pruned_by: Vec::new(),
         };
         let (is_offer, parsed) = (own.claim == Claim::Offered, ImageName::parse(name)?);
         let report = if is_offer { Report::Offered } else { Report::Named };
         match self.report_image(report((&record).into())).await {
-            // It would be refused for ever, and hold up the names behind it.
             Err(fault) if fault.code == ErrorCode::Invalid => {
-                tracing::warn!(name, %fault, "an image stays on this node")
+                tracing::warn!(name, %fault, "the image stays on this node");
+                return Ok(Some(fault));
             }
             reported => reported?,
         }
+        let is_manager = self.is_manager();
         self.until_told(|table| {
-            table.meant_by(&parsed).is_some_and(|one| is_offer || one.id == own.id)
+            table.meant_by(&parsed).is_some_and(|one| match is_offer {
+                true => one.id == own.id || one.version >= own.version,
+                false => one.id == own.id && !(is_manager && one.is_from_worker()),
+            })
         })
         .await;
-        Ok(())
+        Ok(None)
     }
 
     /// Another node may have changed the name again, so that the wait is in vain.
@@ -166,6 +252,10 @@ impl Node {
         let managers = [vec![orders.leader], orders.managers].concat();
         join::report_image(&member.tls, &managers, &ImageReport { report: Some(report) }).await
     }
+}
+
+fn stays_here(reason: &str) -> Fault {
+    Fault::new(ErrorCode::PermissionDenied, format!("the image stays on this node: {reason}"))
 }
 
 fn no_leader() -> Fault {

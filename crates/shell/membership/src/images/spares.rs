@@ -43,15 +43,10 @@ impl Node {
         let records = table.iter().flat_map(|table| table.records.values());
         records
             .filter(|record| {
-                record.keepers.contains(&node) && !is_own(record) && !ledger.overrules(record)
+                record.keepers.contains(&node) && !is_own(record) && !ledger.is_ending(record)
             })
             .cloned()
             .collect()
-    }
-
-    /// `true` if the whole name was built or loaded on this node.
-    pub fn has_named_image(&self, name: &str) -> bool {
-        self.images.ledger.read().own.contains_key(name)
     }
 
     async fn fetch_spares(&self) {
@@ -61,8 +56,8 @@ impl Node {
                 continue;
             }
             let mut kept = self.fetch_shared(&record).await;
-            // A loaded name is taken only when it is used and no registry has it.
-            if kept.is_ok() && record.origin == ImageOrigin::Built {
+            // A name that ranks below the registry's is taken only when it is used.
+            if kept.is_ok() && record.origin == ImageOrigin::Built && !record.is_from_worker() {
                 kept = self.take_name(&record).await;
             }
             if let Err(error) = kept {
@@ -86,6 +81,7 @@ impl Node {
             // A user may have loaded the same image here meanwhile: that one is no copy.
             if ledger.own.get(&record.name).is_none_or(|own| own.id != record.id) {
                 ledger.received.insert(record.key());
+                ledger.from_workers.extend(record.is_from_worker().then(|| record.id.clone()));
             }
         });
         noted.await
@@ -116,6 +112,7 @@ impl Node {
                 .as_ref()
                 .is_some_and(|table| Some(table.epoch) == epoch && !table.records.contains_key(key))
         };
+        self.untag_ended_names().await;
         let mut gone = Vec::new();
         for key in self.images.ledger.read().received.iter().filter(|key| has_ended(key)) {
             match self.remove_copy(key).await {
@@ -127,11 +124,30 @@ impl Node {
         let noted = self.images.ledger.change(|ledger| {
             ledger.received.retain(|key| !gone.contains(key));
             ledger.own.retain(|name, own| {
-                own.claim != Claim::Announced || !has_ended(&(name.clone(), own.id.clone()))
+                own.claim != Claim::Announced
+                    || ledger.local.contains_key(name)
+                    || !has_ended(&(name.clone(), own.id.clone()))
             });
         });
         if let Err(error) = noted.await {
             tracing::warn!(%error, "removed copies stay on record");
+        }
+    }
+
+    /// A copy may outlive its name, for a container or a pinned service. If a worker gave the name,
+    /// the copy must not keep answering to it.
+    async fn untag_ended_names(&self) {
+        let ledger = self.images.ledger.read();
+        for (name, id) in ledger.received.iter().filter(|key| ledger.from_workers.contains(&key.1))
+        {
+            let is_tagged =
+                matches!(self.runtime.find_image(name).await, Ok(Some(image)) if image.id == *id);
+            if is_tagged
+                && self.shared_image(name).is_none_or(|record| record.id != *id)
+                && let Err(error) = self.untag_copy_from_worker(name).await
+            {
+                tracing::warn!(image = name, %error, "cannot untag the copy of a worker's image");
+            }
         }
     }
 

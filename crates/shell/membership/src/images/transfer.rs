@@ -12,19 +12,22 @@ use std::time::Duration;
 use futures::StreamExt;
 use manager::peers::{read_frame, write_frame};
 use ports::peers::PeerStream;
-use ports::runtime::{Runtime, RuntimeError};
+use ports::runtime::{ImageRecord, Runtime, RuntimeError};
 use runtime::ImageOffer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
+use types::{NodeId, limits};
 use wire::v1::PeerRequest;
 use wire::v1::image_report::Report;
 
-use crate::Node;
 use crate::peers::PeerLink;
+use crate::{Node, Standing};
 
 /// As long as a pull may take: for a turn, and for the receiver's work between two layers.
 const WAIT_MAX: Duration = Duration::from_secs(30 * 60);
+/// For a sender to read the image's layers once. After that the receiver tries another node.
+const OFFER_MAX: Duration = Duration::from_secs(5 * 60);
 /// A sender that is silent for so long is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// An empty frame says this often that the offer is still being made.
@@ -53,7 +56,7 @@ impl Node {
         let mut request = PeerRequest { image: image.to_owned(), ..PeerRequest::default() };
         let (begun, mut failures, mut last) = (Instant::now(), 0, None);
         while failures < FAILURES_MAX && begun.elapsed() < WAIT_MAX {
-            if self.runtime.find_image(image).await?.is_some() {
+            if self.has_sound_image(image).await? {
                 return Ok(());
             }
             let fetched = match self.ask_for_peer(None, &request).await {
@@ -80,11 +83,38 @@ impl Node {
         Err(RuntimeError::Failed { step: "fetch the image from another node", problem })
     }
 
+    /// `true` if this node is a manager that names the results of the builds it gives to builders.
+    /// Below format level 4, the builders do that themselves.
+    pub fn names_delegated_builds(&self) -> bool {
+        matches!(self.standing_now(), Standing::Manager(cluster)
+            if cluster.snapshot().format_level() >= limits::IMAGE_TRUST_LEVEL)
+    }
+
+    /// Fetches the image with this ID from the node that has built it for this manager.
+    pub async fn fetch_from_builder(&self, builder: NodeId, id: &str) -> io::Result<()> {
+        let node = wire::bytes_of(builder.0);
+        let request = PeerRequest { image: id.to_owned(), node, ..PeerRequest::default() };
+        let _turn = self.images.turn(id).await;
+        if self.has_sound_image(id).await.map_err(io::Error::other)? {
+            return Ok(());
+        }
+        let (reply, stream) = self.ask_for_peer(None, &request).await?;
+        self.receive_image(id, self.reach_peer(reply, stream).await?).await
+    }
+
     async fn receive_image(&self, image: &str, mut link: PeerLink) -> io::Result<()> {
-        let offer = timeout(WAIT_MAX, read_offer(&mut link.stream)).await??;
+        let offer = timeout(OFFER_MAX, read_offer(&mut link.stream)).await??;
         let (link, count) = (Arc::new(Mutex::new(link)), &self.images.received_bytes);
         let fetch = |layer: usize| ask_for_layer(Arc::clone(&link), layer, Arc::clone(count));
-        self.runtime.take_image(narrowed(offer, image)?, fetch).await.map_err(io::Error::other)?;
+        let was_pulled = offer.digests.iter().any(|pinned| !pinned.ends_with(&offer.id));
+        let offer = narrowed(offer, image)?;
+        // Without a digest it would pass for a built image, which any node may ask for.
+        if was_pulled && offer.digests.is_empty() && offer.id != image {
+            let noted =
+                self.images.ledger.change(|ledger| _ = ledger.pulled.insert(offer.id.clone()));
+            noted.await.map_err(io::Error::other)?;
+        }
+        self.runtime.take_image(offer, fetch).await.map_err(io::Error::other)?;
         tracing::info!(image, "image fetched from another node");
         // Before the link ends: the next node in line then fetches from this one.
         if let Err(fault) = self.report_image(Report::Fetched(image.to_owned())).await {
@@ -118,10 +148,13 @@ impl Node {
     }
 
     async fn make_offer(&self, image: &str) -> Result<ImageOffer, RuntimeError> {
+        let may_send = |found: &ImageRecord| match found.id == image {
+            true => self.images.is_shared(found),
+            // The receiver takes a tag on this node's authority.
+            false => image.contains('@') || !self.is_copy_from_worker(found),
+        };
         match self.runtime.find_image(image).await? {
-            Some(found) if found.id != image || self.images.is_shared(&found) => {
-                self.runtime.offer_image(&found.id).await
-            }
+            Some(found) if may_send(&found) => self.runtime.offer_image(&found.id).await,
             _ => Err(RuntimeError::ImageMissing {
                 reference: image.to_owned(),
                 detail: String::new(),
@@ -147,7 +180,8 @@ async fn read_offer(stream: &mut PeerStream) -> io::Result<ImageOffer> {
     }
 }
 
-/// Leaves the offer the name that was asked for, with the digests of its repository.
+/// Leaves the offer the name that was asked for, with those digests of its repository that it
+/// proves.
 fn narrowed(mut offer: ImageOffer, image: &str) -> io::Result<ImageOffer> {
     if !offer.references.iter().chain(&offer.digests).chain([&offer.id]).any(|name| name == image)
         || image.starts_with("sha256:") && offer.id != image
@@ -156,7 +190,11 @@ fn narrowed(mut offer: ImageOffer, image: &str) -> io::Result<ImageOffer> {
     }
     let repository = |name: &str| types::ImageName::parse(name).ok().map(|name| name.repository());
     offer.references.retain(|name| name == image);
-    offer.digests.retain(|name| repository(name) == repository(image));
+    let is_kept = |name: &&String| repository(name) == repository(image) && offer.proves(name);
+    offer.digests = offer.digests.iter().filter(is_kept).cloned().collect();
+    if image.contains('@') && !offer.digests.iter().any(|name| name == image) {
+        return Err(io::Error::other("the node has no manifest that proves this digest"));
+    }
     Ok(offer)
 }
 

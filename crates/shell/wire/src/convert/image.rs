@@ -2,9 +2,9 @@
 //!
 //! Owns: their conversions. Invariant: what goes out and comes back is the same.
 
-use types::{Fault, ImageOrigin, SharedImage};
+use types::{Fault, ImageOrigin, NodeRole, SharedImage};
 
-use super::{id, ids};
+use super::{id, ids, malformed};
 use crate::{bytes_of, v1};
 
 impl From<&SharedImage> for v1::SharedImage {
@@ -17,6 +17,9 @@ impl From<&SharedImage> for v1::SharedImage {
             node: bytes_of(image.node.0),
             current: image.is_current,
             keepers: image.keepers.iter().map(|node| bytes_of(node.0)).collect(),
+            named_by: image.named_by.map_or(0, |role| role as i32),
+            version: image.version,
+            pruned_by: image.pruned_by.iter().map(|node| bytes_of(node.0)).collect(),
         }
     }
 }
@@ -33,6 +36,14 @@ impl TryFrom<v1::SharedImage> for SharedImage {
             node: id(&image.node, "node")?,
             is_current: image.current,
             keepers: ids(&image.keepers, "keepers")?,
+            named_by: match image.named_by {
+                0 => None,
+                1 => Some(NodeRole::Worker),
+                2 => Some(NodeRole::Manager),
+                _ => return Err(malformed("named_by", "is not known to this version")),
+            },
+            version: image.version,
+            pruned_by: ids(&image.pruned_by, "pruned_by")?,
         })
     }
 }

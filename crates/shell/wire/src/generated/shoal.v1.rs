@@ -1143,6 +1143,13 @@ pub struct SharedImage {
     pub current: bool,
     #[prost(bytes = "bytes", repeated, tag = "7")]
     pub keepers: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
+    /// Level 4 of the managers' format.
+    #[prost(enumeration = "NodeRole", tag = "8")]
+    pub named_by: i32,
+    #[prost(uint64, tag = "9")]
+    pub version: u64,
+    #[prost(bytes = "bytes", repeated, tag = "10")]
+    pub pruned_by: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImageKey {
@@ -4858,7 +4865,7 @@ pub struct SharedImages {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ImageReport {
-    #[prost(oneof = "image_report::Report", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "image_report::Report", tags = "1, 2, 3, 4, 5")]
     pub report: ::core::option::Option<image_report::Report>,
 }
 /// Nested message and enum types in `ImageReport`.
@@ -4875,6 +4882,9 @@ pub mod image_report {
         /// as in `PeerRequest`
         #[prost(string, tag = "4")]
         Fetched(::prost::alloc::string::String),
+        /// ID of an image that the node deletes, unless this is rejected
+        #[prost(string, tag = "5")]
+        Pruning(::prost::alloc::string::String),
     }
 }
 /// First message on a connection of the protocol `shoal-peer`: the node that it should lead to.
@@ -4889,7 +4899,8 @@ pub struct PeerRequest {
     /// only the answer is wanted
     #[prost(bool, tag = "3")]
     pub probe: bool,
-    /// without an image: the holder of one of the caller's volumes
+    /// Without an image: the holder of one of the caller's volumes. With one: the node that has built
+    /// the image for the caller, which must be a manager.
     #[prost(bytes = "bytes", tag = "4")]
     pub node: ::prost::bytes::Bytes,
 }

@@ -280,6 +280,9 @@ pub(super) fn image() -> types::SharedImage {
         node: types::NodeId::MAX,
         is_current: true,
         keepers: vec![types::NodeId::MAX, types::NodeId::MIN],
+        named_by: Some(types::NodeRole::Worker),
+        version: 7,
+        pruned_by: vec![node_id("a")],
     }
 }
 

@@ -11,7 +11,9 @@ use http::HeaderMap;
 use manager::Turn;
 use manager::api::{completed, counts, find};
 use serde_json::{Value, json};
-use types::{ErrorCode, Fault, Secret, Service, ServiceSpec, random_name};
+use types::{
+    ErrorCode, Fault, ImageName, NodeRole, Secret, Service, ServiceSpec, SharedImage, random_name,
+};
 
 use super::{absent, show};
 use crate::server::about;
@@ -65,7 +67,8 @@ pub(crate) async fn create(turn: Turn, mut request: ApiRequest) -> Answer {
     }
     about(&request, &spec.name);
     let kept = keep_login(&turn, &mut spec, request.headers());
-    let warnings = warnings(&spec, kept);
+    let source = worker_image_warning(&turn.view, &spec.task.container.image);
+    let warnings = warnings(&spec, kept, source);
     let id = turn.create_service(spec).await?.to_string();
     Ok(engine::created(&Created { id, warnings }))
 }
@@ -105,7 +108,9 @@ pub(crate) async fn update(turn: Turn, mut request: ApiRequest) -> Answer {
             return Err(Fault::new(ErrorCode::Invalid, message).hint("write spec or previous-spec"));
         }
     }
-    let warnings = warnings(&spec, kept);
+    let is_same_image = spec.task.container.image == service.spec.task.container.image;
+    let source = worker_image_warning(&turn.view, &spec.task.container.image);
+    let warnings = warnings(&spec, kept, source.filter(|_| !is_same_image));
     turn.update_service(service.id, spec_version, spec).await?;
     Ok(engine::json(&json!({ "Warnings": warnings })))
 }
@@ -166,9 +171,28 @@ fn keep_login(turn: &Turn, spec: &mut ServiceSpec, headers: &HeaderMap) -> bool 
     can_be_kept
 }
 
-/// Returns warnings about settings that are stored and have no effect yet.
-fn warnings(spec: &ServiceSpec, login_is_kept: bool) -> Option<Vec<String>> {
-    let mut warnings = Vec::new();
+/// Names the worker that the service's image comes from, if one does.
+fn worker_image_warning(view: &state::Snapshot, image: &str) -> Option<String> {
+    let name = ImageName::parse(image).ok()?;
+    let is_from_worker = |record: &&Arc<SharedImage>| view.namer_of(record) == NodeRole::Worker;
+    let records: Vec<_> = view.images().filter(|record| record.is_meant_by(&name)).collect();
+    let record = records.first().filter(|_| records.iter().all(is_from_worker))?;
+    let worker = view.node_name(record.node);
+    let shown = engine::object::familiar(&record.name);
+    match name.digest {
+        Some(_) => Some(format!("image {shown} comes from worker {worker}")),
+        None if ImageName::is_written_with_registry(image) => None,
+        None => Some(format!("image {shown} comes from worker {worker}, unless a registry has it")),
+    }
+}
+
+/// Returns the warning about the image's source, and those about settings that have no effect yet.
+fn warnings(
+    spec: &ServiceSpec,
+    login_is_kept: bool,
+    source: Option<String>,
+) -> Option<Vec<String>> {
+    let mut warnings = Vec::from_iter(source);
     if !login_is_kept {
         warnings.push("the registry's login is not kept: nodes pull without one".to_owned());
     }

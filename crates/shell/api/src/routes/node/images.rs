@@ -458,14 +458,9 @@ pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
             && (filters.values("label!").is_empty() || !filters.labels("label!", &image.labels))
             && until.is_none_or(|until| image.created * 1_000 < until.0)
     });
-    let spares = node.spare_images();
-    images.retain(|image| spares.iter().all(|spare| spare.id != image.id));
     let among: Vec<String> = images.into_iter().map(|image| image.id).collect();
-    let pruned = node.runtime.prune_images(&among, !only_dangling).await;
+    let pruned = node.prune_images(&among, !only_dangling).await;
     let (lines, bytes) = pruned.map_err(|error| fault(&error))?;
-    let mut names = sharing::untagged(&lines);
-    names.retain(|name| node.has_named_image(name));
-    sharing::announce(node, &names, None).await;
     let report = json!({ "ImagesDeleted": removed(&lines), "SpaceReclaimed": bytes });
     let ids = lines.iter().filter_map(|line| line.strip_prefix("Deleted: "));
     let ids: Vec<String> = ids.map(str::to_owned).collect();
@@ -476,11 +471,19 @@ pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
 
 pub(crate) async fn distribution(node: Arc<Node>, request: ApiRequest) -> Answer {
     let name = read_name(&request.parameter)?;
-    if let Some(built) = sharing::distribution(&node, &request.parameter) {
+    let reference = &request.parameter;
+    if let Some(built) = node.trusted_image(reference).and_then(sharing::distribution) {
         return Ok(engine::json(&built));
     }
-    let found = node.runtime.look_up(&name.to_string(), login(&request)).await;
-    let found = found.map_err(|error| fault(&error))?;
+    let whole_name = name.to_string();
+    let lookup = node.runtime.look_up(&whole_name, login(&request));
+    let found = match node.fallback_image(reference).await.and_then(sharing::distribution) {
+        Some(of_worker) => match tokio::time::timeout(membership::REGISTRY_MAX, lookup).await {
+            Ok(Ok(found)) => found,
+            Ok(Err(_)) | Err(_) => return Ok(engine::json(&of_worker)),
+        },
+        None => lookup.await.map_err(|error| fault(&error))?,
+    };
     let platform = |(architecture, os): (String, String)| {
         [("architecture".to_owned(), architecture), ("os".to_owned(), os)].into()
     };

@@ -10,7 +10,7 @@ use engine::{Answer, ApiRequest};
 use membership::Node;
 use ports::runtime::ImageRecord;
 use serde_json::json;
-use types::{ErrorCode, Fault, ImageOrigin};
+use types::{ErrorCode, Fault, ImageOrigin, NodeRole, SharedImage};
 
 /// Shares the names, or without an origin withdraws them. Returns a warning for the client.
 pub(super) async fn announce(
@@ -25,7 +25,7 @@ pub(super) async fn announce(
             None => node.withdraw_image(name).await,
         };
         if let Err(fault) = announced {
-            tracing::warn!(image = name, %fault, "the name is not announced yet");
+            tracing::warn!(image = name, %fault, "the name is not announced");
             warning = Some(Progress::status(format!("WARNING: {}: {fault}", familiar(name))));
         }
     }
@@ -47,14 +47,20 @@ pub(super) fn untagged(lines: &[String]) -> Vec<String> {
 /// Removes a name of the cluster that this node does not have: its own node may be gone.
 pub(super) async fn remove_elsewhere(node: &Node, name: &str, missing: Fault) -> Answer {
     let record = node.shared_image(name).filter(|record| record.is_current).ok_or(missing)?;
+    if !node.may_withdraw(&record) {
+        let message = format!("{} belongs to another node", familiar(&record.name));
+        return Err(Fault::new(ErrorCode::PermissionDenied, message).hint("remove it on a manager"));
+    }
     node.withdraw_image(&record.name).await?;
     Ok(engine::json(&json!([{ "Untagged": familiar(&record.name) }])))
 }
 
 /// The answer in place of a registry's for a built image, so that clients pin it. A loaded one is
 /// not pinned: nodes of other platforms or older releases may have loaded their own.
-pub(super) fn distribution(node: &Node, name: &str) -> Option<Distribution> {
-    let record = node.shared_image(name).filter(|record| record.origin == ImageOrigin::Built)?;
+pub(super) fn distribution(record: SharedImage) -> Option<Distribution> {
+    if record.origin != ImageOrigin::Built {
+        return None;
+    }
     let platform =
         [("architecture".to_owned(), record.architecture), ("os".to_owned(), "linux".to_owned())];
     let media_type = "application/vnd.oci.image.config.v1+json".to_owned();
@@ -70,5 +76,8 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
     let missing = || Fault::new(ErrorCode::NotFound, format!("no node has built or loaded {name}"));
     let record = node.shared_image(name).ok_or_else(missing)?;
     let keepers: Vec<String> = record.keepers.iter().map(ToString::to_string).collect();
-    Ok(engine::json(&json!({ "Id": record.id, "Origin": record.origin, "Keepers": keepers })))
+    Ok(engine::json(&json!({
+        "Id": record.id, "Origin": record.origin, "Keepers": keepers,
+        "Node": record.node.to_string(), "NamedBy": record.named_by.map(NodeRole::name),
+    })))
 }

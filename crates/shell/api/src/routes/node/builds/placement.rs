@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use buildkit::{Failure, Placement};
-use engine::{Answer, ApiRequest, Body, HijackedStream, Line};
+use buildkit::{Failure, Placement, RemoteBuilder};
+use engine::{Answer, ApiRequest, Body, Line};
 use futures::{FutureExt, StreamExt};
 use http::{Request, Uri};
 use manager::Turn;
@@ -16,7 +16,7 @@ use types::wishes::BUILDER;
 use types::{Caller, ErrorCode, Fault, Node};
 
 use crate::caller::caller_of;
-use crate::routes::survey::ask_nodes;
+use crate::routes::survey::{ANSWER_BYTES_MAX, ask_nodes};
 use crate::server::Server;
 
 /// Load, host name and id of a node.
@@ -29,17 +29,11 @@ pub(super) fn for_request(server: Server, request: &ApiRequest) -> Placement {
         let failed = |error| {
             Failure::new(error).during(&format!("no node with the label {BUILDER} takes the build"))
         };
-        async move {
-            Ok(placed.await.map_err(failed)?.map(|(name, stream)| (name, Box::new(stream) as _)))
-        }
-        .boxed()
+        placed.map(move |placed| placed.map_err(failed)).boxed()
     })
 }
 
-async fn place(
-    server: Server,
-    caller: Arc<Caller>,
-) -> anyhow::Result<Option<(String, HijackedStream)>> {
+async fn place(server: Server, caller: Arc<Caller>) -> anyhow::Result<Option<RemoteBuilder>> {
     let Standing::Manager(cluster) = server.node().standing_now() else { return Ok(None) };
     let view = cluster.snapshot();
     let own = server.node().facts().await.node.and_then(|id| view.node(id));
@@ -64,20 +58,20 @@ async fn place(
     let open = Request::post(format!("/shoal/builders/{id}")).body(Body::default())?;
     line.ready().await;
     match line.take_over(open).await.map_err(|unsent| unsent.error)? {
-        Ok((_, stream)) => Ok(Some((name, stream))),
+        Ok((_, stream)) => Ok(Some(RemoteBuilder { name, id, connection: Box::new(stream) })),
         Err(refusal) => body_of(refusal).await.and(Err(anyhow::anyhow!("{name} does not upgrade"))),
     }
 }
 
 async fn body_of(answer: http::Response<Body>) -> anyhow::Result<bytes::Bytes> {
     let (head, body) = answer.into_parts();
-    let bytes = engine::whole(body).await?;
+    let bytes = engine::whole_up_to(body, ANSWER_BYTES_MAX).await?;
     anyhow::ensure!(head.status.is_success(), engine::fault_of(head.status, &bytes));
     Ok(bytes)
 }
 
 fn builds_for(node: &Node, asked: &Node) -> bool {
-    node.spec.labels.get(BUILDER).is_some_and(|value| value == "true")
+    node.spec.is_builder()
         && node.takes_tasks()
         && node.description.platform == asked.description.platform
 }

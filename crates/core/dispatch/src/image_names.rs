@@ -1,0 +1,195 @@
+//! Decides what a node's report about an image name changes in the cluster.
+//!
+//! Managers may give, change and withdraw any name. A worker may only add a name that nobody holds,
+//! and change or withdraw its own. Each function returns the records to store. A rejection has the
+//! code `Invalid`, which tells nodes of every release not to repeat the report.
+
+use state::Snapshot;
+use types::{
+    ErrorCode, Fault, ImageKey, ImageName, ImageOrigin, Node, NodeId, NodeRole, SharedImage, limits,
+};
+
+use crate::images::describes;
+
+/// A user has given a name to an image on `node`. Only name, ID, origin and architecture are read
+/// from the report.
+///
+/// # Errors
+/// When the node is a worker that may not have this name.
+pub fn decide_name(
+    view: &Snapshot,
+    node: &Node,
+    reported: SharedImage,
+) -> Result<Option<SharedImage>, Fault> {
+    let role = authority_of(view, node);
+    if role == NodeRole::Worker {
+        // Loading one archive on every node is common, and changes nothing.
+        let known = view.image_named(&reported.name).filter(|known| known.id == reported.id);
+        if known.is_some_and(|known| !is_held_by_worker(view, known, node.id)) {
+            return Ok(None);
+        }
+        check_worker_name(view, node.id, &reported)?;
+    }
+    let is_known = view.image_named(&reported.name).is_some_and(|known| {
+        known.id == reported.id
+            && view.namer_of(known) == role
+            && (known.origin == reported.origin || known.origin == ImageOrigin::Built)
+            && !known.pruned_by.contains(&node.id)
+    });
+    let is_recorded = view.format_level() >= limits::IMAGE_TRUST_LEVEL;
+    Ok((!is_known).then(|| SharedImage {
+        node: node.id,
+        is_current: true,
+        keepers: vec![node.id],
+        named_by: is_recorded.then_some(role),
+        version: if is_recorded { view.index() + 1 } else { 0 },
+        pruned_by: Vec::new(),
+        ..reported
+    }))
+}
+
+/// A node offers a name from before it joined, or from before a restore. The cluster's name stays,
+/// unless the offer is a build that the backup file is too old to know.
+///
+/// # Errors
+/// As [`decide_name`].
+pub fn decide_offer(
+    view: &Snapshot,
+    node: &Node,
+    reported: SharedImage,
+) -> Result<Option<SharedImage>, Fault> {
+    let version = reported.version;
+    let is_from_before_restore =
+        view.restoration().is_some_and(|restored| (1..restored.index).contains(&version));
+    let is_newer = |known: &SharedImage| {
+        is_from_before_restore && known.version < version
+            || known.node == node.id && known.version <= version
+    };
+    let known = view.image_named(&reported.name);
+    if known.is_some_and(|known| known.id == reported.id || !is_newer(known)) {
+        return Ok(None);
+    }
+    // It keeps its place in the order, so that a still newer build on another node can win.
+    Ok(decide_name(view, node, reported)?.map(|record| match is_from_before_restore {
+        true => SharedImage { version, ..record },
+        false => record,
+    }))
+}
+
+/// A user has removed a name on `node`, or pulled it from a registry. A name that a worker doesn't
+/// hold stays. That is no error, because nodes of format 3 would repeat the report forever.
+#[must_use]
+pub fn decide_withdrawal(view: &Snapshot, node: &Node, key: &ImageKey) -> Option<SharedImage> {
+    let known = view.image_named(&key.0).filter(|known| known.id == key.1)?;
+    let is_allowed =
+        authority_of(view, node) == NodeRole::Manager || is_held_by_worker(view, known, node.id);
+    is_allowed.then(|| SharedImage { is_current: false, ..(**known).clone() })
+}
+
+/// A node wants to prune its copy of the image `id`. It may if another keeper has a copy, and then
+/// it stops being a keeper. The names stay, except in a cluster of one node where no service uses
+/// the image: there nobody else could keep it.
+///
+/// # Errors
+/// When the node has to keep the image.
+pub fn decide_prune(
+    view: &Snapshot,
+    node: &Node,
+    id: &str,
+    has_copy: impl Fn(&Node) -> bool,
+) -> Result<Vec<SharedImage>, Fault> {
+    let is_alone = view.nodes().nth(1).is_none();
+    let mut changed = Vec::new();
+    for image in view.images().filter(|image| image.id == id) {
+        let mut image = (**image).clone();
+        if is_alone && !is_named_by_service(view, &image) {
+            changed.push(SharedImage { is_current: false, ..image });
+            continue;
+        }
+        let was_keeper = image.keepers.contains(&node.id);
+        image.keepers.retain(|keeper| *keeper != node.id);
+        let mut others = image.keepers.iter().filter_map(|keeper| view.node(*keeper));
+        if !others.any(|other| other.is_peer() && has_copy(other)) {
+            return Err(rejection("no other node keeps a copy"));
+        }
+        if was_keeper {
+            if view.format_level() < limits::IMAGE_TRUST_LEVEL {
+                return Err(rejection("not all managers are upgraded"));
+            }
+            image.pruned_by.retain(|other| *other != node.id && view.node(*other).is_some());
+            image.pruned_by.push(node.id);
+            changed.push(image);
+        }
+    }
+    Ok(changed)
+}
+
+fn is_named_by_service(view: &Snapshot, image: &SharedImage) -> bool {
+    let specs = view.services().flat_map(|service| service.previous.iter().chain([&service.spec]));
+    let mut names = specs.filter_map(|spec| ImageName::parse(&spec.task.container.image).ok());
+    names.any(|name| image.is_meant_by(&name))
+}
+
+/// From level 4 on, a manager names the result of a build that it gave to a builder. Managers of
+/// format 3 wait for the builder to do that.
+fn authority_of(view: &Snapshot, node: &Node) -> NodeRole {
+    match node.spec.is_builder() && view.format_level() < limits::IMAGE_TRUST_LEVEL {
+        true => NodeRole::Manager,
+        false => node.role,
+    }
+}
+
+fn is_held_by_worker(view: &Snapshot, image: &SharedImage, worker: NodeId) -> bool {
+    image.node == worker && view.namer_of(image) == NodeRole::Worker
+}
+
+fn check_worker_name(view: &Snapshot, worker: NodeId, new: &SharedImage) -> Result<(), Fault> {
+    if let Some(ban) = view.ban_on_worker_name(&new.name) {
+        return Err(rejection(ban));
+    }
+    let mut own = 0;
+    let mut of_workers = 0;
+    for image in view.images() {
+        let is_own = is_held_by_worker(view, image, worker);
+        // A record that has lost its name may still be pinned by a service.
+        if !is_own && image.name == new.name && (image.is_current || image.id == new.id) {
+            return Err(held_by(view, image.node));
+        }
+        // Pinned references are looked up by ID, so the records of one ID have to agree.
+        if image.id == new.id && image.architecture != new.architecture {
+            return Err(rejection("the cluster knows this image with another architecture"));
+        }
+        own += usize::from(is_own);
+        of_workers += usize::from(view.namer_of(image) == NodeRole::Worker);
+    }
+    let mut managers = view.nodes().filter(|node| node.role == NodeRole::Manager);
+    if view.image_named(&new.name).is_none()
+        && let Some(manager) = managers.find(|manager| has_pulled(manager, &new.name))
+    {
+        return Err(held_by(view, manager.id));
+    }
+    if own >= limits::IMAGES_PER_WORKER_MAX || of_workers >= limits::WORKER_IMAGES_MAX {
+        return Err(rejection("workers share too many images already: remove some"));
+    }
+    Ok(())
+}
+
+/// `true` if the node has this whole name from a registry. A digest that is also in the node's
+/// list by itself is the ID of a built image, not a registry's digest.
+fn has_pulled(node: &Node, name: &str) -> bool {
+    let Ok(parsed) = ImageName::parse(name) else { return false };
+    let prefix = format!("{}@", parsed.repository());
+    let mut digests = node.description.images.iter().filter_map(|one| one.strip_prefix(&prefix));
+    describes(node, name) && digests.any(|digest| !describes(node, digest))
+}
+
+fn held_by(view: &Snapshot, holder: NodeId) -> Fault {
+    let holder = view.node_name(holder);
+    rejection(format!(
+        "the name belongs to node {holder}: use another name, or remove this one on a manager"
+    ))
+}
+
+fn rejection(message: impl Into<String>) -> Fault {
+    Fault::new(ErrorCode::Invalid, message.into())
+}

@@ -1,0 +1,212 @@
+//! Who may give, change, withdraw and prune the name of an image.
+#![allow(clippy::unwrap_used)]
+
+use dispatch::{decide_images, decide_name, decide_offer, decide_prune, decide_withdrawal};
+use state::{Author, Change, Restore, Snapshot};
+use testkit::{apply, fixture, node_id};
+use types::{Fault, ImageOrigin, Node, NodeRole, SharedImage, limits, wishes};
+
+const APP: &str = "docker.io/my/app:1";
+const HOSTED: &str = "registry.example/my/app:1";
+
+fn id(digit: char) -> String {
+    format!("sha256:{}", digit.to_string().repeat(64))
+}
+
+/// A report that also claims everything that the leader has to decide for itself.
+fn report(name: &str, digit: char) -> SharedImage {
+    SharedImage {
+        name: name.into(),
+        id: id(digit),
+        origin: ImageOrigin::Built,
+        architecture: "amd64".into(),
+        node: node_id("m"),
+        is_current: true,
+        keepers: vec![node_id("m")],
+        named_by: Some(NodeRole::Manager),
+        version: 0,
+        pruned_by: Vec::new(),
+    }
+}
+
+/// The manager m, the workers v and w, and these lines.
+fn cluster(lines: &str) -> Snapshot {
+    let mut view = fixture(&format!("node m ready\nnode v ready\nnode w ready\n{lines}")).view;
+    let promotion = Change::SetNodeRole { id: node_id("m"), role: NodeRole::Manager };
+    apply(&mut view, Author::Cluster, promotion);
+    view
+}
+
+fn node(view: &Snapshot, name: &str) -> Node {
+    (**view.node(node_id(name)).unwrap()).clone()
+}
+
+fn store(view: &mut Snapshot, records: impl IntoIterator<Item = SharedImage>) {
+    for record in records {
+        apply(view, Author::Api, Change::SetImage(Box::new(record)));
+    }
+    for change in decide_images(view) {
+        apply(view, Author::Dispatch, change);
+    }
+}
+
+fn name(view: &mut Snapshot, by: &str, report: SharedImage) -> Result<(), Fault> {
+    let record = decide_name(view, &node(view, by), report)?;
+    store(view, record);
+    Ok(())
+}
+
+fn meaning(view: &Snapshot, name: &str) -> Option<(String, bool)> {
+    view.image_named(name).map(|image| (image.id.clone(), image.is_from_worker()))
+}
+
+fn at_level_3(view: &Snapshot) -> Snapshot {
+    let mut restore = Restore::new(1, base::Timestamp(1));
+    restore.cluster(types::Cluster { format_level: 3, ..(**view.cluster().unwrap()).clone() });
+    view.nodes().for_each(|node| restore.node((**node).clone()));
+    restore.finish().unwrap()
+}
+
+#[test]
+fn a_worker_changes_and_withdraws_only_its_own_names() {
+    for (holder, is_own) in [("m", false), ("v", false), ("w", true)] {
+        let mut view = cluster("");
+        name(&mut view, holder, report(APP, 'a')).unwrap();
+        let withdrawn = decide_withdrawal(&view, &node(&view, "w"), &(APP.into(), id('a')));
+        assert_eq!(withdrawn.is_some(), is_own, "{holder}");
+        assert_eq!(name(&mut view, "w", report(APP, 'b')).is_ok(), is_own, "{holder}");
+        let expected = (id(if is_own { 'b' } else { 'a' }), holder != "m");
+        assert_eq!(meaning(&view, APP), Some(expected));
+    }
+}
+
+#[test]
+fn a_manager_takes_over_a_workers_name_also_for_the_same_image() {
+    let mut view = cluster("");
+    name(&mut view, "w", report(APP, 'a')).unwrap();
+    name(&mut view, "m", report(APP, 'a')).unwrap();
+    assert_eq!(meaning(&view, APP), Some((id('a'), false)));
+    assert!(name(&mut view, "w", report(APP, 'b')).is_err());
+}
+
+#[test]
+fn a_worker_cannot_take_a_name_of_a_registry_or_disturb_a_pinned_image() {
+    let mut view = cluster(&format!("service web replicas=1 image=my/app@{}", id('a')));
+    name(&mut view, "m", report(APP, 'a')).unwrap();
+    let withdrawn = decide_withdrawal(&view, &node(&view, "m"), &(APP.into(), id('a')));
+    store(&mut view, withdrawn);
+    let pulled = "docker.io/library/nginx:latest";
+    let mut description = node(&view, "m").description;
+    description.images = vec![pulled.into(), format!("docker.io/library/nginx@{}", id('f'))];
+    let description = Box::new(description);
+    apply(&mut view, Author::Dispatch, Change::DescribeNode { id: node_id("m"), description });
+    let foreign = SharedImage { architecture: "s390x".into(), ..report("docker.io/my/app:0", 'a') };
+    for (report, message) in [
+        (report(HOSTED, 'b'), "registry host"),
+        (report(pulled, 'b'), "belongs to node m"),
+        (report(APP, 'a'), "belongs to node m"),
+        (foreign, "another architecture"),
+    ] {
+        let fault = name(&mut view, "w", report).unwrap_err();
+        assert!(fault.message.contains(message), "{fault}");
+    }
+    name(&mut view, "m", report(HOSTED, 'b')).unwrap();
+}
+
+#[test]
+fn one_worker_cannot_fill_the_table() {
+    let mut view = cluster("");
+    for tag in 0..limits::IMAGES_PER_WORKER_MAX {
+        let own = SharedImage {
+            node: node_id("w"),
+            named_by: Some(NodeRole::Worker),
+            ..report(&format!("docker.io/my/many:{tag}"), 'a')
+        };
+        apply(&mut view, Author::Api, Change::SetImage(Box::new(own)));
+    }
+    assert!(decide_name(&view, &node(&view, "w"), report(APP, 'b')).is_err());
+    assert!(decide_name(&view, &node(&view, "v"), report(APP, 'b')).is_ok());
+}
+
+#[test]
+fn turning_worker_images_off_ends_their_names_and_takes_no_new_ones() {
+    let mut view = cluster("");
+    name(&mut view, "w", report(APP, 'a')).unwrap();
+    name(&mut view, "m", report(HOSTED, 'b')).unwrap();
+    let cluster = (**view.cluster().unwrap()).clone();
+    let mut spec = Box::new(cluster.spec);
+    spec.labels.insert(wishes::WORKER_IMAGES.into(), "off".into());
+    assert!(types::check_cluster_spec(&spec, 3).is_err(), "an older manager would ignore it");
+    apply(
+        &mut view,
+        Author::Api,
+        Change::UpdateCluster { expect: cluster.meta.spec_version, spec },
+    );
+    assert_eq!((meaning(&view, APP), meaning(&view, HOSTED)), (None, Some((id('b'), false))));
+    assert!(name(&mut view, "w", report(APP, 'c')).is_err());
+}
+
+#[test]
+fn records_of_format_3_get_their_rank_when_the_level_rises() {
+    let mut view = at_level_3(&cluster("node b ready label.shoal.builder=true"));
+    name(&mut view, "b", report(HOSTED, 'a')).unwrap();
+    name(&mut view, "w", report(APP, 'b')).unwrap();
+    let hijacked = "registry.example/my/app:2";
+    let accepted_by_format_3 =
+        SharedImage { node: node_id("w"), named_by: None, ..report(hijacked, 'c') };
+    store(&mut view, [accepted_by_format_3]);
+    assert!(view.images().all(|image| image.named_by.is_none() && image.version == 0));
+    apply(&mut view, Author::Cluster, Change::RaiseFormatLevel(4));
+    assert_eq!(meaning(&view, HOSTED), Some((id('a'), false)));
+    assert_eq!(meaning(&view, APP), Some((id('b'), true)));
+    assert_eq!(meaning(&view, hijacked), None);
+    assert!(name(&mut view, "b", report(HOSTED, 'd')).is_err(), "a builder is a worker now");
+}
+
+#[test]
+fn after_a_restore_the_newest_build_wins_if_its_node_may_name_it() {
+    let mut file = cluster("");
+    name(&mut file, "m", report(APP, 'a')).unwrap();
+    let in_file = file.image_named(APP).unwrap().version;
+    let mut view = file.restored(9, file.time());
+    let promotion = Change::SetNodeRole { id: node_id("v"), role: NodeRole::Manager };
+    apply(&mut view, Author::Cluster, promotion);
+    let offer = |view: &mut Snapshot, by, digit, version| {
+        let offered = SharedImage { version, ..report(APP, digit) };
+        let record = decide_offer(view, &node(view, by), offered).unwrap_or_default();
+        store(view, record);
+        meaning(view, APP).unwrap().0
+    };
+    assert_eq!(offer(&mut view, "w", 'e', in_file + 9), id('a'), "a worker");
+    assert_eq!(offer(&mut view, "v", 'b', 0), id('a'), "from outside the cluster");
+    assert_eq!(offer(&mut view, "v", 'c', in_file + 5), id('c'));
+    assert_eq!(offer(&mut view, "m", 'b', in_file + 2), id('c'), "an older build");
+    name(&mut view, "m", report(APP, 'd')).unwrap();
+    assert_eq!(offer(&mut view, "v", 'c', in_file + 5), id('d'), "built since the restore");
+}
+
+#[test]
+fn a_prune_frees_a_node_only_when_another_keeper_has_the_image() {
+    let mut view = cluster("");
+    name(&mut view, "m", report(APP, 'a')).unwrap();
+    let manager = node(&view, "m");
+    assert!(decide_prune(&view, &manager, &id('a'), |node| node.id == manager.id).is_err());
+    let records = decide_prune(&view, &manager, &id('a'), |_| true).unwrap();
+    store(&mut view, records);
+    let mut keepers = view.image_named(APP).unwrap().keepers.clone();
+    keepers.sort();
+    let mut workers = [node_id("v"), node_id("w")];
+    workers.sort();
+    assert_eq!(keepers, workers);
+}
+
+#[test]
+fn a_lone_node_prunes_only_images_that_no_service_names() {
+    for (image, is_pruned) in [("my/app:1", false), ("other", true)] {
+        let mut view = fixture(&format!("node m ready\nservice web replicas=0 image={image}")).view;
+        name(&mut view, "m", report(APP, 'a')).unwrap();
+        let records = decide_prune(&view, &node(&view, "m"), &id('a'), |_| true);
+        store(&mut view, records.unwrap_or_default());
+        assert_eq!(view.images().count() == 0, is_pruned, "{image}");
+    }
+}

@@ -1,0 +1,109 @@
+//! What a worker's images mean on other nodes, and what a prune takes from the cluster.
+
+use integration::{Host, IMAGE, Registry, SHORT, wait_until};
+
+use crate::restore::CREATE;
+use crate::shared_images::{cluster, has, load, make, run, wait_for_copies};
+
+/// The ID of the image that a new container of this name gets on the host.
+fn meaning(host: &Host, name: &str) -> String {
+    let container = run(host, &format!("create {name}"));
+    let id = run(host, &format!("inspect --format {{{{.Image}}}} {container}"));
+    run(host, &format!("rm {container}"));
+    id
+}
+
+fn failure(host: &Host, line: &str) -> String {
+    host.shoal(&line.split(' ').collect::<Vec<_>>()).unwrap().failure().unwrap()
+}
+
+/// Builds on this base, and returns everything that the command has printed.
+fn build_on(host: &Host, base: &str, name: &str) -> (bool, String) {
+    let dir = host.folder().join("derived");
+    std::fs::create_dir_all(&dir).unwrap();
+    std::fs::write(dir.join("Dockerfile"), format!("FROM {base}\nENV HOST={}", host.name()))
+        .unwrap();
+    let built = host.shoal(&["build", "-t", name, &dir.to_string_lossy()]).unwrap();
+    (built.code == 0, built.out + &built.err)
+}
+
+#[test]
+fn a_worker_adds_names_of_its_own_and_redefines_none() {
+    const HOSTED: &str = "127.0.0.1:5000/team/app:1";
+    let lab = cluster(3, 3);
+    let [manager, worker, other] = [1, 2, 3].map(|number| lab.host(number));
+    load(manager);
+    let trusted = make(manager, IMAGE, "team/app", 10);
+
+    for (name, reason) in [("team/app", "belongs to node h1"), (HOSTED, "registry host")] {
+        let (is_built, printed) = build_on(worker, IMAGE, name);
+        assert!(is_built && printed.contains(reason), "{printed}");
+    }
+    assert_ne!(meaning(worker, "team/app"), trusted, "the worker keeps its own build");
+    assert_eq!([manager, other].map(|host| meaning(host, "team/app")), [&*trusted; 2]);
+    failure(manager, &format!("create --pull never {HOSTED}"));
+    run(worker, "image rm team/app");
+    assert_eq!(meaning(worker, "team/app"), trusted);
+
+    let own = make(worker, IMAGE, "worker/app", 10);
+    assert_eq!([manager, other].map(|host| meaning(host, "worker/app")), [&*own; 2]);
+    let (is_built, printed) = build_on(manager, "worker/app", "team/derived");
+    assert!(!is_built && printed.contains("builds on other nodes never use it"), "{printed}");
+    failure(other, "create --pull never docker.io/worker/app");
+    assert!(failure(other, "image rm worker/app").contains("remove it on a manager"));
+
+    // A pinned service keeps the image, but its name stops meaning it.
+    run(manager, &format!("{CREATE} --name web --constraint node.hostname==h1 worker/app"));
+    run(manager, "swarm update --worker-images off");
+    wait_until("the name to end", SHORT, || Ok(!has(manager, "worker/app"))).unwrap();
+    failure(manager, "create --pull never worker/app");
+    assert!(has(manager, &own) && has(worker, "worker/app"));
+    assert!(build_on(worker, IMAGE, "worker/new").1.contains("does not take images from workers"));
+}
+
+#[test]
+fn a_registry_outranks_a_worker_and_only_its_manifest_proves_a_digest() {
+    const HOSTED: &str = "127.0.0.1:5000/library/app:latest";
+    let lab = integration::Lab::new(3).unwrap();
+    let registry = Registry::serve(&lab, None).unwrap();
+    let config = lab.folder().join("mirror.toml");
+    std::fs::write(&config, r#"registry_mirrors = ["http://127.0.0.1:5000"]"#).unwrap();
+    for host in lab.hosts() {
+        host.start_with(&["--config", &config.to_string_lossy()]);
+        host.start().unwrap();
+    }
+    let [manager, worker, other] = [1, 2, 3].map(|number| lab.host(number));
+    run(manager, &format!("swarm init --advertise-addr {}", manager.address()));
+    [worker, other].iter().for_each(|host| host.join(manager, "worker").unwrap());
+    load(worker);
+    let own = make(worker, IMAGE, "app", 10);
+    assert_eq!(meaning(manager, "app"), own, "no registry has the name yet");
+
+    let pushed = make(worker, IMAGE, HOSTED, 10);
+    run(worker, &format!("image push {HOSTED}"));
+    assert_eq!(meaning(manager, "app"), pushed);
+    let digest = run(worker, &format!("image inspect --format {{{{.RepoDigests}}}} {HOSTED}"));
+    let pinned = digest.trim_matches(['[', ']']);
+
+    drop(registry);
+    let only_there = "--no-resolve-image --constraint node.hostname==h3";
+    run(manager, &format!("{CREATE} --name web {only_there} {pinned}"));
+    assert_eq!(run(other, &format!("image inspect --format {{{{.Id}}}} {pinned}")), pushed);
+}
+
+#[test]
+fn a_prune_frees_one_node_and_ends_no_name() {
+    let lab = cluster(2, 2);
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    load(manager);
+    let id = run(manager, &format!("image inspect --format {{{{.Id}}}} {IMAGE}"));
+    wait_for_copies(&lab, &id, 2);
+    wait_until("the prune", SHORT, || {
+        run(manager, "image prune -a -f");
+        Ok(!has(manager, &id))
+    })
+    .unwrap();
+    run(worker, "image prune -a -f");
+    assert!(has(worker, &id), "the last copy stays");
+    assert_eq!(meaning(manager, IMAGE), id);
+}
