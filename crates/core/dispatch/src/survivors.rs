@@ -2,18 +2,20 @@
 //!
 //! Owns: which of them their service adopts by itself. Does not know: how nodes keep the others.
 //! Invariant: an adoption displaces no task that is known to run, and undoes no change of a user.
+//! A template that the managers don't know is never taken from a node without an administrator.
 
 use std::sync::Arc;
 
+use base::Timestamp;
 use state::{Author, Change, ChangeSet, Snapshot, Stamp};
-use types::{Labels, Slot, Task, TaskSpec, TaskState};
+use types::{Labels, Slot, Task, TaskSpec, TaskState, limits};
 
 /// A task as its node has stored it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Survivor {
     pub task: Task,
-    pub service_name: String,
-    pub service_labels: Labels,
+    pub service_name: Arc<str>,
+    pub service_labels: Arc<Labels>,
     pub spec: Arc<TaskSpec>,
 }
 
@@ -23,11 +25,18 @@ impl Survivor {
         Change::AdoptTask { task: Box::new(self.task.clone()), spec: Arc::clone(&self.spec) }
     }
 
+    fn has_template(&self, known: &TaskSpec) -> bool {
+        // Nodes do not store logins.
+        let mut known = known.clone();
+        known.container.registry_auth.clone_from(&self.spec.container.registry_auth);
+        known == *self.spec
+    }
+
     /// Adopts the task in `view`, a working copy.
     ///
     /// # Errors
     /// In words: why it stays unknown.
-    pub fn try_adoption(&self, view: &mut Snapshot) -> Result<(), String> {
+    pub fn try_adoption(&self, view: &mut Snapshot, now: Timestamp) -> Result<(), String> {
         let restored = view.restoration().ok_or("the swarm was not restored")?;
         let service = view.service(self.task.service).ok_or("its service is not in the file")?;
         if service.spec.mode.is_job() {
@@ -40,6 +49,17 @@ impl Survivor {
         }
         if service.meta.spec_version >= restored.index {
             return Err("its service has been changed since the restore".into());
+        }
+        let revision = view.revision(service.id, self.task.revision);
+        let revision = revision.filter(|revision| self.has_template(&revision.spec));
+        let revision =
+            revision.ok_or("it runs a version of its service that is not in the file")?;
+        if !view.node_of(&self.task).is_some_and(|node| revision.allows(node)) {
+            return Err("its service may not run on this node".into());
+        }
+        if !restored.is_recent(now) {
+            let hours = limits::RESTORE_WINDOW.0 / 3_600_000;
+            return Err(format!("the restore was more than {hours} hours ago"));
         }
         let is_rival = |other: &Arc<Task>| {
             let is_heard = view
@@ -56,5 +76,49 @@ impl Survivor {
         let stamp = Stamp { index: view.index() + 1, time: view.time() };
         let atom = ChangeSet::one(Author::Dispatch, self.adoption());
         view.apply(stamp, &atom, &mut Vec::new()).map_err(|refusal| refusal.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use testkit::{fixture, node_id};
+    use types::{TaskId, TaskStatus};
+
+    use super::*;
+
+    #[test]
+    fn only_a_task_that_the_managers_could_have_made_is_adopted_without_a_user() {
+        let file = fixture(
+            "node a ready label.zone=in
+             node b ready
+             service web replicas=1 constraint=node.labels.zone==in
+             task web.1 @a running",
+        );
+        let view = file.view.restored(9, file.now);
+        let known = (**view.tasks().next().unwrap()).clone();
+        let status = TaskStatus { state: TaskState::Running, ..TaskStatus::default() };
+        let honest = Survivor {
+            spec: Arc::clone(&view.revision(known.service, known.revision).unwrap().spec),
+            task: Task { id: TaskId::MAX, slot: Slot::Replica(2), status, ..known },
+            service_name: "web".into(),
+            service_labels: Arc::default(),
+        };
+        assert_eq!(honest.try_adoption(&mut view.clone(), file.now), Ok(()));
+
+        let mut other_image = honest.clone();
+        Arc::make_mut(&mut other_image.spec).container.image = "other".into();
+        let mut newer = other_image.clone();
+        newer.task.revision += 1;
+        let mut misplaced = honest.clone();
+        misplaced.task.node = Some(node_id("b"));
+        for (survivor, now, reason) in [
+            (other_image, file.now, "a version of its service that is not in the file"),
+            (newer, file.now, "a version of its service that is not in the file"),
+            (misplaced, file.now, "may not run on this node"),
+            (honest, file.now + limits::RESTORE_WINDOW, "more than 6 hours ago"),
+        ] {
+            let refusal = survivor.try_adoption(&mut view.clone(), now).unwrap_err();
+            assert!(refusal.contains(reason), "{refusal}");
+        }
     }
 }

@@ -129,6 +129,7 @@ fn of_survival(table: Table) -> Table {
         .on(POST, "/shoal/swarm/restore", Here, Admin, restore::restore)
         .on(POST, "/shoal/swarm/rejoin", Here, Admin, restore::rejoin)
         .on(GET, "/shoal/swarm/unknown", Leader, View, restore::unknown)
+        .on(GET, "/shoal/swarm/unknown/{}", Leader, View, restore::templates)
         .on(POST, "/shoal/swarm/unknown/{}/adopt", Write, Deploy, restore::adopt)
         .on(DELETE, "/shoal/swarm/unknown/{}", Write, Deploy, restore::remove)
         .on(GET, "/shoal/volumes", Leader, View, cluster::volumes::list)

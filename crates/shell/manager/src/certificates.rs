@@ -115,10 +115,9 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
     /// Lets a node in as a worker that joined after the file of a restore was written.
     pub(crate) async fn readmit(&self, identity: &pki::Identity) -> Result<(), Fault> {
         let (view, id) = (self.store.snapshot(), NodeId(identity.node));
-        // Later a node without a record may be one whose removal is forgotten.
-        let is_recent = view.restoration().is_some_and(|restored| {
-            self.clock.now() < restored.at + types::limits::REMOVED_NODE_MEMORY
-        });
+        // The file cannot tell such a node from one that joined and was removed again.
+        let is_recent =
+            view.restoration().is_some_and(|restored| restored.is_recent(self.clock.now()));
         if !is_recent || view.node(id).is_some() || self.check_leads().is_err() {
             return Ok(());
         }

@@ -100,7 +100,8 @@ impl Node {
         Ok(managers.contains(&own))
     }
 
-    /// Adds this node to the file's state, with a certificate of the authority in it.
+    /// Adds this node to the file's state, with a certificate of the authority in it, and replaces
+    /// the join tokens.
     fn enter_state(
         &self,
         view: &Snapshot,
@@ -113,11 +114,10 @@ impl Node {
         let mut node = types::Node::new(id, NodeRole::Manager, now + expiry);
         node.spec.availability = availability;
         let stamp = Stamp { index: view.index(), time: view.time() };
-        view.apply(
-            stamp,
-            &ChangeSet::one(Author::Api, Change::CreateNode(Box::new(node))),
-            &mut Vec::new(),
-        )?;
+        // The file's tokens may have been rotated since, because they had leaked.
+        let mut changes = manager::api::replace_join_tokens(manager::api::settings_of(&view)?)?;
+        changes.push(Change::CreateNode(Box::new(node)));
+        view.apply(stamp, &ChangeSet { author: Author::Api, changes }, &mut Vec::new())?;
         let key = NodeKey::generate()?;
         let issued = manager::sign_for_itself(&view, id, &key.request()?, now)?;
         Ok((view, StoredIdentity { key, chain_pem: issued.certificate, roots_pem: issued.root }))

@@ -2,7 +2,7 @@
 
 use integration::{Answer, Host, IMAGE, Lab, SHORT, booted, containers, load_image, wait_until};
 
-use crate::shared_images::run;
+use crate::shared_images::{make, run};
 
 /// Waits for the tasks, but not for the default monitor period of 5 s.
 pub(crate) const CREATE: &str = "service create -q --update-monitor 500ms";
@@ -54,7 +54,13 @@ fn nodes_come_back_by_themselves_and_nothing_newer_than_the_file_ends() {
     run(manager, "secret create word /etc/passwd");
     run(manager, &format!("{CREATE} --name web --secret word -p 8080:80 {IMAGE}"));
     run(manager, &format!("{CREATE} --name changed {IMAGE}"));
+    let old_image = make(manager, IMAGE, "my/app", 10);
+    let tokens =
+        || ["worker", "manager"].map(|role| run(manager, &format!("swarm join-token -q {role}")));
+    let old_tokens = tokens();
     backup(&lab, manager);
+    let new_image = make(manager, IMAGE, "my/app", 10);
+    assert_ne!(new_image, old_image);
     save_as_windows(&lab.folder().join("key"));
     newer.join(manager, "worker").unwrap();
     run(manager, "service update -q --env-add AFTER=file changed");
@@ -69,20 +75,33 @@ fn nodes_come_back_by_themselves_and_nothing_newer_than_the_file_ends() {
     manager.start().unwrap();
     let said = restore(&lab, manager).ok().unwrap();
     assert!(said.contains("later") && said.contains("not in the file"), "{said}");
+    assert!(said.contains("The join tokens are new"), "{said}");
+    assert!(tokens().iter().all(|token| !old_tokens.contains(token)));
     // The node remembers them through a restart.
     worker.kill().unwrap();
     worker.start().unwrap();
     run(worker, &format!("swarm rejoin {}", manager.address()));
-    wait_until("three unknown tasks", SHORT, || {
-        Ok(run(manager, "swarm unknown").matches("running").count() == 3)
+    wait_until("four unknown tasks", SHORT, || {
+        Ok(run(manager, "swarm unknown").matches("running").count() == 4)
     })
     .unwrap();
     run(manager, "swarm unknown --remove unwanted");
     run(manager, "service adopt later");
+    // A worker's word alone doesn't change a service.
+    assert!(!run(manager, "service inspect changed").contains("AFTER=file"));
+    let differences = run(manager, "service adopt --dry-run changed");
+    assert!(differences.contains(r#"Env: + "AFTER=file""#), "{differences}");
+    run(manager, "service adopt changed");
     wait_for_services(manager, &services);
     assert!(run(manager, "service inspect changed").contains("AFTER=file"));
     wait_until("the port", SHORT, || manager.ask(newer.port_v4(8080)).map(|_| true)).unwrap();
-    assert_eq!((running(), run(manager, "swarm unknown")), (before.clone(), String::new()));
+    wait_until("the containers of before", SHORT, || Ok(running() == before)).unwrap();
+    assert_eq!(run(manager, "swarm unknown"), "");
+    for host in [manager, newer] {
+        let container = run(host, "create my/app");
+        assert_eq!(run(host, &format!("inspect --format {{{{.Image}}}} {container}")), new_image);
+        run(host, &format!("rm {container}"));
+    }
 
     manager.kill().unwrap();
     manager.start().unwrap();

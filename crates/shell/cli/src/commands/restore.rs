@@ -3,6 +3,7 @@
 //! Owns: the files on the client's side. Does not know: what is in them.
 //! Invariant: a file that is there is replaced by a whole one, whose key is on disk or printed.
 
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -12,6 +13,7 @@ use http::{HeaderValue, Method, Response};
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::stack::compare;
 use super::swarm::Addresses;
 use super::{print, print_line};
 use crate::client::{Daemon, piece, query, read, request};
@@ -44,6 +46,19 @@ pub(crate) struct Restore {
     /// File that `swarm backup` wrote
     #[arg(value_name = "FILE")]
     file: PathBuf,
+}
+
+#[derive(clap::Args, Debug)]
+pub(crate) struct Adopt {
+    /// Only show how the tasks differ from the service
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    force: bool,
+    /// Name of the service, as `swarm unknown` lists it
+    #[arg(value_name = "SERVICE")]
+    service: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -102,6 +117,12 @@ pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), C
     let path = format!("/shoal/swarm/restore?{options}");
     let answer: Value = read(send(daemon, &path, &key, engine::full(file)).await?).await?;
     print_line("The swarm is restored: this node is its only manager.")?;
+    let hours = types::limits::RESTORE_WINDOW.0 / 3_600_000;
+    print_line(format!(
+        "The join tokens are new: `shoal swarm join-token worker` prints one.\n\
+         Nodes that were removed after the backup are members again: check `shoal node ls`.\n\
+         Nodes that joined after the backup are admitted for the next {hours} hours."
+    ))?;
     let begun = Instant::now();
     while answer["AddressIsKnown"] == true
         && begun.elapsed() < ARRIVAL_MAX
@@ -143,10 +164,39 @@ pub(super) async fn unknown(daemon: &mut Daemon, remove: Option<&str>) -> Result
     Ok(())
 }
 
-pub(super) async fn adopt(daemon: &mut Daemon, service: &str) -> Result<(), CliError> {
+pub(super) async fn adopt(daemon: &mut Daemon, args: &Adopt) -> Result<(), CliError> {
+    let service = &args.service;
+    let differences = differences(daemon, service).await?;
+    if args.dry_run {
+        return print_line(differences);
+    }
+    // Scripts were written before there was a question; running the command is their answer.
+    if args.force || !std::io::stdin().is_terminal() {
+        eprintln!("{differences}");
+    } else if !super::confirmed(&differences)? {
+        return Ok(());
+    }
     daemon.act(Method::POST, &format!("{UNKNOWN}/{}/adopt", escaped(service))).await?;
     eprintln!("Nodes do not store published ports, update settings and logins: set them again.");
     print_line(service)
+}
+
+/// Describes how the templates that nodes report differ from the service's.
+async fn differences(daemon: &mut Daemon, service: &str) -> Result<String, CliError> {
+    let templates: Value = daemon.get(&format!("{UNKNOWN}/{}", escaped(service))).await?;
+    let mut text = Vec::new();
+    for reported in templates["Reported"].as_array().into_iter().flatten() {
+        let mut lines = Vec::new();
+        compare("", &templates["TaskTemplate"], &reported["TaskTemplate"], &mut lines);
+        let nodes = reported["Nodes"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let nodes = nodes.collect::<Vec<_>>().join(", ");
+        text.push(match lines.is_empty() {
+            true => format!("{service} runs unchanged on {nodes}."),
+            false => format!("{service} runs with these changes on {nodes}:"),
+        });
+        text.extend(lines.iter().map(|line| format!("    {line}")));
+    }
+    Ok(text.join("\n"))
 }
 
 async fn send(

@@ -55,11 +55,7 @@ pub(crate) enum Command {
     /// Move tasks from crowded nodes to others
     Rebalance(Switch),
     /// Make a service of tasks that are newer than the file of a restore; they run on
-    Adopt {
-        /// Name of the service, as `swarm unknown` lists it
-        #[arg(value_name = "SERVICE")]
-        service: String,
-    },
+    Adopt(super::restore::Adopt),
     /// Remove services
     #[command(visible_alias = "remove")]
     Rm(Rm),
@@ -155,7 +151,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
             switch(daemon, &args, |spec: &mut ServiceSpec| spec.task.force_update += 1).await
         }
         Command::Rebalance(args) => rebalance(daemon, &args).await,
-        Command::Adopt { service } => super::restore::adopt(daemon, &service).await,
+        Command::Adopt(args) => super::restore::adopt(daemon, &args).await,
         Command::Rm(args) => rm(daemon, &args).await,
         Command::Stats(args) => super::service_stats::run(daemon, &args).await,
         Command::Logs(args) => logs::run(daemon, &args).await,

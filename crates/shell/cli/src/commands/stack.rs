@@ -15,6 +15,7 @@ use engine::object;
 use http::Method;
 use serde_json::{Value as Json, json};
 
+pub(super) use self::plan::compare;
 use super::{Failures, print, service, task};
 use crate::args::{Filters, ListFormat};
 use crate::client::{Daemon, Host, ListFilters, connect};

@@ -47,16 +47,10 @@ impl Turn {
     pub async fn rotate_join_token(&self, role: NodeRole) -> Result<(), Fault> {
         let view = self.api.snapshot();
         let known = settings_of(&view)?;
-        let fresh = |text: &str| -> Result<String, Fault> {
-            let internal =
-                |error: pki::TokenError| Fault::new(ErrorCode::Internal, error.to_string());
-            let token = JoinToken::from_str(text).map_err(internal)?;
-            Ok(JoinToken::mint(token.digest).map_err(internal)?.text().to_string())
-        };
         let (mut worker, mut manager) = (known.worker_token.clone(), known.manager_token.clone());
         match role {
-            NodeRole::Worker => worker = fresh(&worker)?,
-            NodeRole::Manager => manager = fresh(&manager)?,
+            NodeRole::Worker => worker = fresh_token(&worker)?,
+            NodeRole::Manager => manager = fresh_token(&manager)?,
         }
         self.write(vec![Change::SetJoinTokens { worker, manager }]).await.map(drop)
     }
@@ -100,6 +94,30 @@ impl ClusterApi {
                 .unwrap_or_default(),
         })
     }
+}
+
+/// A new token for the same CA as `token`.
+fn fresh_token(token: &str) -> Result<String, Fault> {
+    let internal = |error: pki::TokenError| Fault::new(ErrorCode::Internal, error.to_string());
+    let token = JoinToken::from_str(token).map_err(internal)?;
+    Ok(JoinToken::mint(token.digest).map_err(internal)?.text().to_string())
+}
+
+/// The changes that replace every join token of `cluster`, including those that a CA rotation in
+/// progress would switch to.
+///
+/// # Errors
+/// When the system has no entropy to give.
+pub fn replace_join_tokens(cluster: &Cluster) -> Result<Vec<Change>, Fault> {
+    let worker = fresh_token(&cluster.worker_token)?;
+    let manager = fresh_token(&cluster.manager_token)?;
+    let mut changes = vec![Change::SetJoinTokens { worker, manager }];
+    if let Some(mut next) = cluster.succession.clone() {
+        next.worker_token = fresh_token(&next.worker_token)?;
+        next.manager_token = fresh_token(&next.manager_token)?;
+        changes.push(Change::BeginSuccession(next));
+    }
+    Ok(changes)
 }
 
 /// The cluster's own record.

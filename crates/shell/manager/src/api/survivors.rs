@@ -22,14 +22,24 @@ impl Turn {
         let reported = self.api.dispatcher.survivors.borrow().clone();
         let unknown =
             reported.into_values().flatten().filter(|one| self.view.task(one.task.id).is_none());
-        unknown
-            .filter_map(|one| one.try_adoption(&mut self.view.clone()).err().map(|why| (one, why)))
-            .collect()
+        let with_reason = |mut one: Survivor| {
+            let why = one.try_adoption(&mut self.view.clone(), self.api.now()).err()?;
+            // Otherwise a node could hide a change to one service behind the name of another.
+            if let Some(service) = self.view.service(one.task.service) {
+                one.service_name = service.spec.name.as_str().into();
+            }
+            Some((one, why))
+        };
+        unknown.filter_map(with_reason).collect()
     }
 
-    fn unknown_of(&self, service: &str) -> Result<Vec<Survivor>, Fault> {
+    /// The unknown tasks of that name, those of the newest revision first.
+    ///
+    /// # Errors
+    /// When there are none.
+    pub fn unknown_of(&self, service: &str) -> Result<Vec<Survivor>, Fault> {
         let all = self.unknown_tasks().into_iter().map(|(one, _)| one);
-        let mut tasks: Vec<Survivor> = all.filter(|one| one.service_name == service).collect();
+        let mut tasks: Vec<Survivor> = all.filter(|one| &*one.service_name == service).collect();
         tasks.sort_by_key(|one| std::cmp::Reverse(one.task.revision));
         let none = || {
             Fault::new(ErrorCode::NotFound, format!("no node has an unknown task of {service}"))
@@ -53,7 +63,7 @@ impl Turn {
             };
             let spec = ServiceSpec {
                 name: name.to_owned(),
-                labels: newest.service_labels.clone(),
+                labels: (*newest.service_labels).clone(),
                 task: (*newest.spec).clone(),
                 mode,
                 ..ServiceSpec::default()
@@ -72,8 +82,8 @@ impl Turn {
             dispatcher.dismiss(node, task).await;
         }
         let mut reported = dispatcher.survivors.subscribe();
-        let gone =
-            reported.wait_for(|known| known.values().flatten().all(|one| one.service_name != name));
+        let is_dismissed = |one: &Survivor| tasks.iter().any(|own| own.task.id == one.task.id);
+        let gone = reported.wait_for(|known| !known.values().flatten().any(is_dismissed));
         let limit = tasks[0].spec.container.stop_grace().as_duration() + REMOVAL_MAX;
         match tokio::time::timeout(limit, gone).await.is_ok() && self.api.is_led_here() {
             true => Ok(()),

@@ -53,6 +53,8 @@ pub struct Dispatcher<S, C> {
     pub(super) questions: Questions,
     pub(super) said: NodeReport,
     pub(super) volumes: super::volumes::Volumes,
+    /// Nodes that have reported their unknown tasks in this term.
+    pub(super) reported_survivors: BTreeSet<NodeId>,
     /// Keepers of images may have to change.
     images_are_due: bool,
     /// When what was gathered is sent and stored.
@@ -93,6 +95,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             silence: Silence::default(),
             questions: Questions::new(),
             said,
+            reported_survivors: BTreeSet::new(),
             images_are_due: false,
             volumes: super::volumes::Volumes::default(),
             flush_at: None,
@@ -154,6 +157,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.said.clear();
         self.reset_volumes(term.is_some());
         self.handle.survivors.send_modify(BTreeMap::clear);
+        self.reported_survivors.clear();
         if term.is_some() {
             self.rebuild_network_map();
             let now = self.clock.monotonic();

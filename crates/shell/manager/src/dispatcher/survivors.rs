@@ -1,14 +1,19 @@
 //! Nodes that come to restored managers, with tasks that are newer than the file.
 //!
 //! Owns: reading their reports, and storing adoptions. Does not know: which task is adopted.
-//! Invariant: a node's adoptions are stored no later than the end of the wait for it.
+//! Invariant: a node's adoptions are stored no later than the end of the wait for it. Only its
+//! first report to a leader may add tasks; later ones can update their status or drop them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dispatch::Survivor;
 use ports::{Clock, Store};
 use state::{Change, ChangeSet, Proposal, Snapshot};
-use types::{Fault, Meta, NodeId, Slot, Task, TaskId, TaskState};
+use types::{
+    Fault, Labels, Meta, NodeId, ServiceId, Slot, Task, TaskId, TaskSpec, TaskState, TaskStatus,
+    limits,
+};
 use wire::v1;
 use wire::v1::manager_message::Message as Out;
 
@@ -42,14 +47,20 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         else {
             return;
         };
+        let is_first = self.reported_survivors.insert(node);
         session.is_unsettled = true;
-        let read = message.tasks.into_iter().filter_map(|task| {
-            survivor(node, task, &message.revisions)
+        let tasks = message.tasks.into_iter().take(limits::SURVIVORS_PER_NODE_MAX);
+        let templates = Templates::new(message.revisions);
+        let read = tasks.filter_map(|task| {
+            survivor(node, task, &templates)
                 .inspect_err(|fault| tracing::warn!(node.id = %node, %fault, "report passed over"))
                 .ok()
         });
-        let read = read.collect();
-        self.handle.survivors.send_modify(|known| drop(known.insert(node, read)));
+        let read: Vec<Survivor> = read.collect();
+        self.handle.survivors.send_modify(|known| match is_first {
+            true => drop(known.insert(node, read)),
+            false => update_statuses(known.entry(node).or_default(), read),
+        });
         self.flush_soon();
     }
 
@@ -79,6 +90,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             &Proposal::new(view.time(), atoms.clone()),
             &mut Vec::new(),
         );
+        let now = self.clock.now();
+        let is_recent = view.restoration().is_some_and(|restored| restored.is_recent(now));
         let room = atoms.len() + ATOMS_PER_PROPOSAL_MAX;
         for (node, one) in
             known.iter().flat_map(|(node, list)| list.iter().map(move |one| (*node, one)))
@@ -87,7 +100,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 view.service(one.task.service).is_some_and(|service| service.spec.mode.is_job());
             if is_of_job && one.task.status.state.is_terminal() {
                 self.dismiss(node, one.task.id);
-            } else if one.try_adoption(&mut copy).is_ok() {
+            } else if one.try_adoption(&mut copy, now).is_ok() {
                 atoms.push(dispatch_atom(one.adoption()));
             }
             if atoms.len() >= room {
@@ -102,7 +115,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             session.is_unsettled = false;
             let unknown =
                 known.get(id).into_iter().flatten().filter(|one| copy.task(one.task.id).is_none());
-            let in_use: Vec<_> = unknown.flat_map(|one| one.task.held()).copied().collect();
+            let held = unknown.filter(|_| is_recent).flat_map(|one| one.task.held());
+            let in_use: Vec<_> = held.copied().collect();
             if !in_use.is_empty() || view.awaited().contains(id) {
                 atoms.push(dispatch_atom(Change::SettleNode { id: *id, in_use }));
             }
@@ -115,22 +129,53 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     }
 }
 
-fn survivor(
-    node: NodeId,
-    form: v1::Survivor,
-    revisions: &[v1::AssignedRevision],
-) -> Result<Survivor, Fault> {
+/// Keeps the tasks that are still reported, with their new status. Everything else stays as an
+/// administrator may already have seen it.
+fn update_statuses(known: &mut Vec<Survivor>, reported: Vec<Survivor>) {
+    let mut statuses: BTreeMap<TaskId, TaskStatus> =
+        reported.into_iter().map(|one| (one.task.id, one.task.status)).collect();
+    known.retain_mut(|one| {
+        statuses.remove(&one.task.id).map(|status| one.task.status = status).is_some()
+    });
+}
+
+/// The templates of one report. All tasks of a revision share one, so that the leader's memory
+/// grows with the size of the message.
+struct Templates(BTreeMap<(ServiceId, u64), Template>);
+
+#[derive(Clone)]
+struct Template {
+    service_name: Arc<str>,
+    service_labels: Arc<Labels>,
+    spec: Arc<TaskSpec>,
+}
+
+impl Templates {
+    fn new(revisions: Vec<v1::AssignedRevision>) -> Self {
+        let read = |form: v1::AssignedRevision| {
+            let template = Template {
+                service_name: form.service_name.into(),
+                service_labels: Arc::new(form.service_labels),
+                spec: Arc::new(form.spec?.try_into().ok()?),
+            };
+            Some(((ServiceId::from_bytes(&form.service)?, form.revision), template))
+        };
+        Self(revisions.into_iter().filter_map(read).collect())
+    }
+}
+
+fn survivor(node: NodeId, form: v1::Survivor, templates: &Templates) -> Result<Survivor, Fault> {
     let given = form.assignment.unwrap_or_default();
-    let revision = revisions
-        .iter()
-        .find(|one| (&one.service, one.revision) == (&given.service, given.revision));
-    let revision = revision.cloned().ok_or_else(|| Fault::invalid("revision", "is missing"))?;
+    let service: ServiceId = wire::id(&given.service, "service")?;
+    let template = templates.0.get(&(service, given.revision)).cloned();
+    let Template { service_name, service_labels, spec } =
+        template.ok_or_else(|| Fault::invalid("revision", "is missing or invalid"))?;
     let network =
         given.network.and_then(|network| network.network).map(TryInto::try_into).transpose()?;
     let task = Task {
         id: wire::id(&given.task, "task")?,
         meta: Meta::default(),
-        service: wire::id(&given.service, "service")?,
+        service,
         revision: given.revision,
         slot: Slot::from_number(given.slot),
         node: Some(node),
@@ -139,11 +184,5 @@ fn survivor(
         network: network.map(Box::new),
         claims: (!given.claims.is_empty()).then(|| Box::new(wire::names_from_wire(given.claims))),
     };
-    let spec = Arc::new(revision.spec.unwrap_or_default().try_into()?);
-    Ok(Survivor {
-        task,
-        service_name: revision.service_name,
-        service_labels: revision.service_labels,
-        spec,
-    })
+    Ok(Survivor { task, service_name, service_labels, spec })
 }

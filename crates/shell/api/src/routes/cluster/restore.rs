@@ -3,6 +3,7 @@
 //! Owns: reading these requests. Does not know: the file's format.
 //! Invariant: the file's key travels in a header, which no log shows.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use engine::{Answer, ApiRequest};
@@ -10,7 +11,7 @@ use http_body_util::{BodyExt, Limited};
 use manager::Turn;
 use membership::{JoinOptions, Node};
 use serde_json::{Value, json};
-use types::{Availability, Fault};
+use types::{Availability, Fault, TaskSpec};
 
 use crate::routes::finish;
 use crate::routes::node::membership::check_addresses;
@@ -67,6 +68,26 @@ pub(crate) async fn unknown(turn: Turn, _: ApiRequest) -> Answer {
     let tasks: Vec<Value> = turn.unknown_tasks().into_iter().map(shown).collect();
     let awaited: Vec<String> = view.awaited().iter().map(|node| view.node_name(*node)).collect();
     Ok(engine::json(&json!({ "Tasks": tasks, "Awaited": awaited })))
+}
+
+/// The templates that `adopt` would take from nodes, beside the one that the service has now.
+pub(crate) async fn templates(turn: Turn, request: ApiRequest) -> Answer {
+    let tasks = turn.unknown_of(&request.parameter)?;
+    let service = turn.view.service(tasks[0].task.service);
+    let mut current = service.map(|service| service.spec.task.clone()).unwrap_or_default();
+    // Nodes do not store logins, and an adoption keeps the service's.
+    current.container.registry_auth = types::Secret::default();
+    let mut reported: Vec<(&Arc<TaskSpec>, BTreeSet<String>)> = Vec::new();
+    for one in &tasks {
+        let node = one.task.node.map(|node| turn.view.node_name(node));
+        match reported.iter_mut().find(|(spec, _)| **spec == one.spec) {
+            Some((_, nodes)) => nodes.extend(node),
+            None => reported.push((&one.spec, node.into_iter().collect())),
+        }
+    }
+    let shown = |(spec, nodes)| json!({ "Nodes": nodes, "TaskTemplate": spec });
+    let reported: Vec<Value> = reported.into_iter().map(shown).collect();
+    Ok(engine::json(&json!({ "TaskTemplate": current, "Reported": reported })))
 }
 
 pub(crate) async fn adopt(turn: Turn, request: ApiRequest) -> Answer {

@@ -217,7 +217,8 @@ fn holds(whole: &Json, part: &Json) -> bool {
     }
 }
 
-fn compare(path: &str, old: &Json, new: &Json, lines: &mut Vec<String>) {
+/// Appends a line for each field in which two specs, or two task templates, differ.
+pub(in crate::commands) fn compare(path: &str, old: &Json, new: &Json, lines: &mut Vec<String>) {
     let name = path.trim_start_matches(".TaskTemplate").trim_start_matches(".ContainerSpec");
     let name = name.trim_start_matches('.');
     if old == new {
