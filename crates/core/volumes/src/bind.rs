@@ -33,7 +33,7 @@ pub(crate) fn records(input: Input<'_>) -> Vec<Volume> {
         if volume.home.is_none() {
             find_home(input, &mut volume, &users);
         }
-        follow_data(input, &mut volume);
+        follow_data(input, &mut volume, &users);
         bind(input, &mut volume, &users);
         Some(volume)
     };
@@ -171,11 +171,27 @@ fn find_home(input: Input<'_>, volume: &mut Volume, users: &[User<'_>]) {
 }
 
 /// Believes a node that has newer data than the record says: the record is from a restored file,
-/// or the host has joined anew.
-fn follow_data(input: Input<'_>, volume: &mut Volume) {
+/// or the host has joined again. The primary gets the volume's tasks and their secrets, so a node
+/// cannot claim a volume whose primary is serving it, or whose services may not run there.
+fn follow_data(input: Input<'_>, volume: &mut Volume, users: &[User<'_>]) {
+    let view = input.view;
+    let is_restored = view.restoration().is_some_and(|restored| restored.is_recent(input.now));
+    let is_vacant = volume.home.is_none_or(|home| {
+        input.is_lost(home)
+            || input.report(home).is_some() && input.local(&volume.name, Some(home)).is_none()
+    });
+    let may_claim = |node: NodeId| {
+        let mut followers = users.iter().filter(|(one, _)| volume.services.contains(&one.id));
+        // Placement rules in a restored file may be older than the move.
+        volume.home == Some(node)
+            || is_restored
+            || is_vacant && followers.all(|(service, _)| allows(view, service, node))
+    };
     let newest = input
         .replicas(volume)
-        .filter(|(_, one)| !one.state.is_copy())
+        .filter(|(node, one)| !one.state.is_copy() && may_claim(*node))
+        // Higher numbers are out of reach for a real volume, and would overflow.
+        .filter(|(_, one)| one.generation < u64::from(u32::MAX))
         .max_by_key(|(_, one)| one.generation);
     let Some((node, generation)) = newest.map(|(node, one)| (node, one.generation)) else { return };
     let has_rejoined = generation == volume.generation

@@ -218,10 +218,27 @@ fn the_copy_of_an_unused_volume_goes_only_when_a_user_removes_the_data() {
 }
 
 #[test]
-fn newer_data_than_the_record_knows_wins() {
+fn newer_data_than_a_restored_record_knows_wins() {
     let mut scene = Scene::new("service db replicas=1", "");
     assert_eq!(scene.settle().home, Some(node_id("a")));
+    scene.view = scene.view.restored(9, scene.now);
     scene.has("b", ReplicaState::Open).generation = 4;
+    let volume = scene.settle();
+    assert_eq!((volume.home, volume.generation), (Some(node_id("b")), 4));
+}
+
+#[test]
+fn a_node_claims_a_volume_only_if_its_primary_is_lost_and_its_service_may_run_there() {
+    let mut scene = Scene::new("service db replicas=1 constraint=node.labels.zone!=far", "");
+    scene.settle();
+    scene.has("a", ReplicaState::Open);
+    scene.has("b", ReplicaState::Open).generation = 4;
+    scene.has("c", ReplicaState::Open).generation = 9;
+    assert_eq!(scene.settle().home, Some(node_id("a")));
+
+    scene.facts.reports.remove(&node_id("a"));
+    let status = NodeStatus { state: NodeState::Down, ..NodeStatus::default() };
+    apply(&mut scene.view, Author::Dispatch, Change::SetNodeStatus { id: node_id("a"), status });
     let volume = scene.settle();
     assert_eq!((volume.home, volume.generation), (Some(node_id("b")), 4));
 }

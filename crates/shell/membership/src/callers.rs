@@ -2,6 +2,8 @@
 //!
 //! Owns: the table of who may call what. An RPC without a row, or a row without an RPC, fails.
 
+mod worker_messages;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -165,12 +167,17 @@ fn expected(open: Access, caller: Caller, raft: bool) -> Outcome {
     }
 }
 
-/// `/service/method` of every RPC in `proto/`.
-fn described() -> BTreeSet<String> {
+/// Everything in `proto/`.
+fn protocol() -> protox::prost_reflect::prost_types::FileDescriptorSet {
     let protos = concat!(env!("CARGO_MANIFEST_DIR"), "/../../../proto");
     let sources = std::fs::read_dir(protos).unwrap().map(|entry| entry.unwrap().path());
     let sources: Vec<_> = sources.filter(|path| path.extension().is_some()).collect();
-    let files = protox::compile(sources, [protos]).unwrap();
+    protox::compile(sources, [protos]).unwrap()
+}
+
+/// `/service/method` of every RPC in `proto/`.
+fn described() -> BTreeSet<String> {
+    let files = protocol();
     let mut paths = BTreeSet::new();
     for file in files.file {
         for service in &file.service {
@@ -228,9 +235,14 @@ struct TestManager {
 
 impl TestManager {
     async fn start() -> Self {
+        Self::start_with(None).await
+    }
+
+    async fn start_with(restored: Option<types::Restoration>) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let plan = InitPlan::new(&InitOptions::default(), IdSource::new(7), wall_now());
-        let plan = plan.unwrap();
+        let mut plan = plan.unwrap();
+        plan.cluster.restored = restored;
         let root = RootCa::from_pem(&plan.cluster.ca_certificate, &plan.cluster.ca_key).unwrap();
         let tls = issue(&root, plan.node.0, plan.cluster.id.0, pki::Role::Manager, wall_now());
         let dir = SwarmDir::new(folder.path());

@@ -117,7 +117,7 @@ impl LogBroker {
         let lines = published.lines.into_iter().filter_map(|line| named(&names, node, line));
         let is_new = |line: &TaskLine| progress.as_ref().is_none_or(|own| own.passes(line));
         let mut items: Vec<LogItem> = lines.filter(is_new).map(LogItem::Line).collect();
-        if !published.warning.is_empty() {
+        if !published.warning.is_empty() && names.values().any(|task| task.node == node) {
             items.push(LogItem::Warning(published.warning));
         }
         for item in items {

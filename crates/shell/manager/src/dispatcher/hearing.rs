@@ -93,6 +93,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             let id = wire::id::<TaskId>(&task.task, "task");
             let status = task.status.unwrap_or_default().try_into();
             match (id, status) {
+                // A node speaks only for its own tasks.
+                (Ok(id), _) if self.view.task(id).is_none_or(|task| task.node != Some(node)) => {}
                 (Ok(id), Ok(status)) => {
                     named.insert(id);
                     let status = self.dated(node, id, status);
