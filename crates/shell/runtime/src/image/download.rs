@@ -12,6 +12,7 @@ use ports::runtime::{BoxStream, RuntimeError};
 use reqwest::{Url, header};
 
 use super::reach::{Line, Way};
+use super::redirect::{self, Follow};
 use crate::ContainerRuntime;
 use crate::fail::{failed, invalid, refused};
 
@@ -44,16 +45,28 @@ impl ContainerRuntime {
             ));
         }
         let host = url.authority().rsplit('@').next().unwrap_or_default();
-        let client = match Line::new(host, Way::Checked) {
-            // A machine that knows no authority follows no redirection.
-            Err(_) if url.scheme() == "http" => Line::new(host, Way::Plain)?.faithful,
-            line => line?.free,
+        let (client, follow) = match Line::new(host, Way::Checked) {
+            // Without CA certificates, a redirect to HTTPS could not be verified.
+            Err(_) if url.scheme() == "http" => {
+                (Line::new(host, Way::Plain)?.client, Follow::SameOrigin)
+            }
+            line => (line?.client, Follow::Anywhere),
         };
-        let mut request = client.get(url);
-        if let Some(value) = authorization {
-            request = request.header(header::AUTHORIZATION, value);
-        }
-        let answer = request.send().await.map_err(|error| failed(step, &error))?;
+        let origin = url.origin();
+        // The client turns a login in the URL into a header, which the same server may see again.
+        let first = client.get(url.clone()).build();
+        let first = first.map_err(|error| failed(step, &error.without_url()))?;
+        let in_url = first.headers().get(header::AUTHORIZATION).and_then(|one| one.to_str().ok());
+        let authorization = authorization.or(in_url.map(str::to_owned));
+        let url = first.url().clone();
+        let get = |hop: Url| match &authorization {
+            Some(value) if hop.origin() == origin => {
+                client.get(hop).header(header::AUTHORIZATION, value)
+            }
+            _ => client.get(hop),
+        };
+        let answer = redirect::send(url, follow, get).await;
+        let answer = answer.map_err(|error| failed(step, &error))?;
         if !answer.status().is_success() {
             return Err(refused(step, format!("the server answers {}", answer.status())));
         }

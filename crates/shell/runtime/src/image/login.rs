@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use ports::runtime::{RegistryAuth, RuntimeError};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, WWW_AUTHENTICATE};
-use reqwest::{RequestBuilder, Response, StatusCode};
+use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use serde::Deserialize;
 
 use super::reach::{Line, Way, is_wrong_way, read};
-use super::retry::retry_after;
+use super::redirect::{self, Follow, SendError};
+use super::retry::{AskError, retry_after};
 use crate::fail::refused;
 
 /// The registry as it is spoken to.
@@ -91,6 +92,15 @@ impl AuthDemand {
         }
         asked
     }
+
+    /// The scopes that a rejected token lacks. Other challenges are no guide: GHCR puts a
+    /// placeholder into its `scope`.
+    pub(super) fn missing_scopes(&self) -> &str {
+        match self {
+            Self::Token(challenge) if challenge.error == "insufficient_scope" => &challenge.scope,
+            _ => "",
+        }
+    }
 }
 
 /// The first way to a registry that leads to one, and what it wants to be shown.
@@ -107,7 +117,7 @@ async fn first_open(host: &str, ways: &[Way]) -> Result<(Line, AuthDemand), Logi
     for way in ways {
         let line = Line::new(host, *way).map_err(LoginError::Final)?;
         let registry = Registry { line: &line, scopes: "" };
-        let error = match line.greet().await {
+        let error = match line.get(line.url("/v2/"), &ClientAuth::Anonymous).await {
             Ok(answer) if ways.len() > 1 && is_wrong_way(*way, &answer) => {
                 LoginError::Final(failed(&registry, "does not speak HTTP without TLS"))
             }
@@ -115,7 +125,7 @@ async fn first_open(host: &str, ways: &[Way]) -> Result<(Line, AuthDemand), Logi
                 let asked = asked(&registry, &answer)?;
                 return Ok((line, asked));
             }
-            Err(error) => broken(&registry, error),
+            Err(error) => broken(&registry, &error),
         };
         // What the way says that should have been the right one.
         first.get_or_insert(error);
@@ -123,14 +133,11 @@ async fn first_open(host: &str, ways: &[Way]) -> Result<(Line, AuthDemand), Logi
     Err(first.expect("there is a way to every registry"))
 }
 
-/// Asks again what the registry wants.
-pub(super) async fn greet(line: &Line) -> Result<AuthDemand, LoginError> {
-    let registry = Registry { line, scopes: "" };
-    let answer = line.greet().await.map_err(|error| broken(&registry, error))?;
-    asked(&registry, &answer)
-}
-
 fn asked(registry: &Registry<'_>, answer: &Response) -> Result<AuthDemand, LoginError> {
+    // Another server must not choose where the user's password goes.
+    if !registry.line.is_own(answer.url()) {
+        return Ok(AuthDemand::Nothing);
+    }
     let asked = AuthDemand::of(answer.headers());
     if asked == AuthDemand::Nothing {
         check_status(registry, answer, "it")?;
@@ -162,9 +169,14 @@ pub(super) async fn check(
     let (line, asked) = open(host, ways).await?;
     let registry = Registry { line: &line, scopes: "" };
     let login = log_in(&registry, asked, Some(credentials)).await?;
-    let root = login.auth.sign(line.faithful.get(line.url("/v2/")));
-    let answer = send(&registry, root).await?;
+    let answer = line.get(line.url("/v2/"), &login.auth).await;
+    let answer = answer.map_err(|error| broken(&registry, &error))?;
     match answer.status() {
+        status if !status.is_success() && !line.is_own(answer.url()) => {
+            let other = redirect::origin_of(answer.url());
+            let words = format!("redirects to {other}, which says {status}; log in there instead");
+            Err(LoginError::Final(failed(&registry, &words)))
+        }
         status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
             Err(LoginError::Denied(format!("it says {status}")))
         }
@@ -198,42 +210,41 @@ async fn exchange(
         }
         _ => return lasting(ClientAuth::Anonymous),
     };
-    let is_strict = registry.line.way == Way::Checked;
-    if credentials.is_some() && is_strict && !challenge.realm.starts_with("https://") {
-        let words = "names a token server without TLS; nothing was sent to it";
-        return Err(LoginError::Final(failed(registry, words)));
+    let answer = request_token(registry, &challenge, credentials).await?;
+    let status = answer.status();
+    let is_identity = matches!(credentials, Some(RegistryAuth::IdentityToken(_)));
+    if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) && !is_identity {
+        // GitLab explains here that an account with 2FA needs an access token.
+        let words = match AskError::check(answer).await {
+            Err(AskError::Refused { words, .. }) => words,
+            _ => String::new(),
+        };
+        return Err(LoginError::Denied(format!("its token server says {status}{words}")));
     }
-    let answer = send(registry, token_request(registry, &challenge, credentials)).await?;
-    if matches!(answer.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
-        && !matches!(credentials, Some(RegistryAuth::IdentityToken(_)))
-    {
-        return Err(LoginError::Denied(format!("its token server says {}", answer.status())));
-    }
-    let what = match credentials {
-        Some(RegistryAuth::IdentityToken(_)) => "the identity token",
-        _ => "the request for a token",
-    };
+    let what = if is_identity { "the identity token" } else { "the request for a token" };
     check_status(registry, &answer, what)?;
     // What is cut off does not parse.
     let body = read(answer, ANSWER_BYTES_MAX).await;
-    let body = body.map_err(|error| broken(registry, error))?;
+    let body = body.map_err(|error| broken(registry, &error.into()))?;
     let tokens: Tokens = serde_json::from_slice(&body).map_err(|_| {
         LoginError::Final(failed(registry, "answers with something else than a token"))
     })?;
-    let lasts = Some(Duration::from_secs(tokens.expires_in.unwrap_or(TOKEN_SECONDS)));
-    match tokens.access_token.or(tokens.token) {
-        Some(token) => Ok(Login { auth: ClientAuth::Bearer(token), lasts }),
-        None => Err(LoginError::Final(failed(registry, "answers without a token"))),
-    }
+    tokens.login().ok_or_else(|| LoginError::Final(failed(registry, "answers without a token")))
 }
 
-fn token_request(
+async fn request_token(
     registry: &Registry<'_>,
     challenge: &Challenge,
     credentials: Option<&RegistryAuth>,
-) -> RequestBuilder {
-    let client = &registry.line.faithful;
-    if let Some(RegistryAuth::IdentityToken(identity)) = credentials {
+) -> Result<Response, LoginError> {
+    let line = registry.line;
+    let refuse = |words| LoginError::Final(failed(registry, words));
+    let realm = line.url("/").join(&challenge.realm);
+    let mut realm = realm.map_err(|_| refuse("names a token server whose URL is invalid"))?;
+    if credentials.is_some() && line.way == Way::Checked && realm.scheme() != "https" {
+        return Err(refuse("names a token server without TLS; nothing was sent to it"));
+    }
+    let sent = if let Some(RegistryAuth::IdentityToken(identity)) = credentials {
         let form = form(&[
             ("grant_type", "refresh_token"),
             ("service", &challenge.service),
@@ -241,29 +252,30 @@ fn token_request(
             ("scope", registry.scopes),
             ("refresh_token", identity),
         ]);
-        let request = client.post(&challenge.realm);
-        return request.header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form);
-    }
-    let mut fields = vec![("service", challenge.service.as_str())];
-    fields.extend(registry.scopes.split_whitespace().map(|scope| ("scope", scope)));
-    let query = form(&fields);
-    let separator = if challenge.realm.contains('?') { '&' } else { '?' };
-    let request = client.get(format!("{}{separator}{query}", challenge.realm));
-    match credentials {
-        Some(RegistryAuth::Password { username, password }) => {
-            request.basic_auth(username, Some(password))
-        }
-        _ => request,
-    }
+        let post = |hop: Url| {
+            let request = line.client.post(hop).body(form.clone());
+            request.header(CONTENT_TYPE, "application/x-www-form-urlencoded")
+        };
+        redirect::send(realm, Follow::SameOrigin, post).await
+    } else {
+        let mut fields = vec![("service", challenge.service.as_str())];
+        fields.retain(|(_, service)| !service.is_empty());
+        fields.extend(registry.scopes.split_whitespace().map(|scope| ("scope", scope)));
+        realm.query_pairs_mut().extend_pairs(fields);
+        let origin = realm.origin();
+        let get = |hop: Url| match credentials {
+            Some(RegistryAuth::Password { username, password }) if hop.origin() == origin => {
+                line.client.get(hop).basic_auth(username, Some(password))
+            }
+            _ => line.client.get(hop),
+        };
+        redirect::send(realm, line.follow(), get).await
+    };
+    sent.map_err(|error| broken(registry, &error))
 }
 
-async fn send(registry: &Registry<'_>, request: RequestBuilder) -> Result<Response, LoginError> {
-    request.send().await.map_err(|error| broken(registry, error))
-}
-
-fn broken(registry: &Registry<'_>, error: reqwest::Error) -> LoginError {
-    // Without the address, which may be long and says nothing new.
-    let words = base::chain(&error.without_url()).to_string();
+fn broken(registry: &Registry<'_>, error: &SendError) -> LoginError {
+    let words = base::chain(error).to_string();
     if registry.line.way == Way::Checked {
         // What TLS says to an answer that is none of its own.
         if words.contains("InvalidContentType") {
@@ -281,8 +293,9 @@ fn broken(registry: &Registry<'_>, error: reqwest::Error) -> LoginError {
             return LoginError::Final(failed(registry, &hint));
         }
     }
+    let is_final = error.is_final();
     let error = failed(registry, &format!("cannot be asked: {words}"));
-    LoginError::Later { error, after: None }
+    if is_final { LoginError::Final(error) } else { LoginError::Later { error, after: None } }
 }
 
 /// An overloaded server is asked again, after the time that it names.
@@ -306,8 +319,20 @@ struct Tokens {
     access_token: Option<String>,
     /// The older name.
     token: Option<String>,
-    /// Seconds.
-    expires_in: Option<u64>,
+    /// Seconds. An odd value is no reason to reject the token.
+    #[serde(default)]
+    expires_in: serde_json::Value,
+}
+
+impl Tokens {
+    fn login(self) -> Option<Login> {
+        // Harbor sends both fields and leaves one of them empty.
+        let mut tokens = [self.access_token, self.token].into_iter().flatten();
+        let token = tokens.find(|token| !token.is_empty())?;
+        let seconds = self.expires_in.as_f64().unwrap_or_default();
+        let lasts = Duration::from_secs_f64(seconds.clamp(TOKEN_SECONDS_MIN, TOKEN_SECONDS_MAX));
+        Some(Login { auth: ClientAuth::Bearer(token), lasts: Some(lasts) })
+    }
 }
 
 /// `Bearer realm="…",service="…"`.
@@ -315,6 +340,8 @@ struct Tokens {
 pub(super) struct Challenge {
     realm: String,
     service: String,
+    pub(super) scope: String,
+    error: String,
 }
 
 impl Challenge {
@@ -339,6 +366,8 @@ impl Challenge {
             match name.trim().to_ascii_lowercase().as_str() {
                 "realm" if is_bearer => found.realm = value.to_owned(),
                 "service" if is_bearer => found.service = value.to_owned(),
+                "scope" if is_bearer => found.scope = value.to_owned(),
+                "error" if is_bearer => found.error = value.to_owned(),
                 _ => {}
             }
             rest = next.trim_start().trim_start_matches(',').trim_start();
@@ -368,8 +397,9 @@ fn encode(text: &str) -> String {
 /// For both questions together.
 const LOGIN_LIMIT: Duration = Duration::from_secs(30);
 
-/// How long a token lasts whose server does not say it: docker's rule.
-const TOKEN_SECONDS: u64 = 60;
+/// The token specification's default and minimum. With less, every request would log in again.
+const TOKEN_SECONDS_MIN: f64 = 60.0;
+const TOKEN_SECONDS_MAX: f64 = 86_400.0;
 
 /// Tokens have a few kilobytes.
 const ANSWER_BYTES_MAX: usize = 256 * 1024;
@@ -384,12 +414,12 @@ pub(super) mod tests {
     #[test]
     fn challenges_are_understood() {
         let good = |realm: &str, service: &str| {
-            Some(Challenge { realm: realm.into(), service: service.into() })
+            Some(Challenge { realm: realm.into(), service: service.into(), ..Challenge::default() })
         };
         for (header, expected) in [
             (
                 "Bearer realm=\"https://a/t?x=1\",service=\"r, s\",scope=\"x\"",
-                good("https://a/t?x=1", "r, s"),
+                good("https://a/t?x=1", "r, s").map(|rest| Challenge { scope: "x".into(), ..rest }),
             ),
             ("bearer service=r, realm=\"https://a\"", good("https://a", "r")),
             ("Bearer realm=\"unclosed", None),
@@ -486,14 +516,32 @@ pub(super) mod tests {
         }
     }
 
+    #[test]
+    fn a_token_lasts_between_a_minute_and_a_day() {
+        for (expires_in, seconds) in [
+            ("0", 60),
+            ("-5", 60),
+            ("null", 60),
+            ("\"soon\"", 60),
+            ("300.0", 300),
+            ("18446744073709551615", 86_400),
+            ("1e300", 86_400),
+        ] {
+            let text =
+                format!(r#"{{"token": "", "access_token": "t", "expires_in": {expires_in}}}"#);
+            let login = serde_json::from_str::<Tokens>(&text).unwrap().login().unwrap();
+            assert_eq!(login.lasts, Some(Duration::from_secs(seconds)), "{expires_in}");
+        }
+    }
+
     #[tokio::test]
     async fn refusals_are_told_without_the_token() {
         let denied = || http("401 Unauthorized", CHALLENGE, "");
-        let elsewhere = "Location: http://203.0.113.1/\r\n";
+        let elsewhere = "Location: http://127.0.0.1:1/\r\n";
         let basic = http("401 Unauthorized", "WWW-Authenticate: Basic realm=\"r\"\r\n", "");
         for (answers, words) in [
             (vec![denied(), http("401 Unauthorized", "", "hush")], "does not take the identity"),
-            (vec![denied(), http("307 Temporary Redirect", elsewhere, "")], "does not take the"),
+            (vec![denied(), http("307 Temporary Redirect", elsewhere, "")], "must not receive"),
             (vec![denied(), http("200 OK", "", "{}")], "without a token"),
             (vec![denied(), http("200 OK", "", "<html>")], "something else than a token"),
             (vec![basic], "takes no identity tokens"),

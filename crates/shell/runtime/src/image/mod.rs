@@ -23,6 +23,7 @@ pub(crate) mod proof;
 pub(crate) mod pull;
 pub(crate) mod push;
 mod reach;
+mod redirect;
 pub(crate) mod reference;
 mod retry;
 pub(crate) mod room;

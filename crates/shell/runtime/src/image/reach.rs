@@ -12,8 +12,10 @@ use std::time::Duration;
 use ipnet::IpNet;
 use ports::runtime::RuntimeError;
 use reqwest::redirect::Policy;
-use reqwest::{Client, NoProxy, Proxy, Response, StatusCode};
+use reqwest::{Client, NoProxy, Proxy, RequestBuilder, Response, StatusCode, Url};
 
+use super::login::ClientAuth;
+use super::redirect::{self, Follow, SendError};
 use super::trust::Trust;
 use crate::fail::refused;
 
@@ -75,12 +77,10 @@ pub(super) struct Line {
     /// `index.docker.io`, `host:port`.
     pub(super) host: String,
     pub(super) way: Way,
-    /// Follows no answer to another server: for requests with credentials in them.
-    pub(super) faithful: Client,
-    /// For what is checked by its digest. A login goes to the registry itself only: what leads to
-    /// another server is asked without it.
-    pub(super) free: Client,
-    /// As `faithful`, for uploads: the others' limit of time runs while a request is being sent.
+    root: Url,
+    /// Follows no redirects; `redirect::send` does that.
+    pub(super) client: Client,
+    /// The same for uploads, because the read timeout also runs while a request is being sent.
     pub(super) patient: Client,
 }
 
@@ -103,11 +103,11 @@ impl Line {
         let tls = if way == Way::Checked { trust.checked() } else { trust.unchecked() };
         let mut tls = tls.map_err(|error| failed(error.to_string()))?;
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-        let client = |redirects: Policy, limit: Duration| -> Result<Client, RuntimeError> {
+        let client = |limit: Duration| -> Result<Client, RuntimeError> {
             let mut builder = Client::builder()
                 .tls_backend_preconfigured(tls.clone())
                 .http1_only()
-                .redirect(redirects)
+                .redirect(Policy::none())
                 .connect_timeout(CONNECT_LIMIT)
                 .read_timeout(limit)
                 .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")));
@@ -116,20 +116,49 @@ impl Line {
             }
             builder.build().map_err(|error| failed(base::chain(&error).to_string()))
         };
-        let faithful = client(Policy::none(), STALL_LIMIT)?;
-        let free = client(Policy::limited(REDIRECTS_MAX), STALL_LIMIT)?;
-        let patient = client(Policy::none(), UPLOAD_LIMIT)?;
-        Ok(Self { host: host.to_owned(), way, faithful, free, patient })
+        let scheme = if way == Way::Plain { "http" } else { "https" };
+        let root = Url::parse(&format!("{scheme}://{host}/"));
+        Ok(Self {
+            host: host.to_owned(),
+            way,
+            root: root.map_err(|error| failed(error.to_string()))?,
+            client: client(STALL_LIMIT)?,
+            patient: client(UPLOAD_LIMIT)?,
+        })
     }
 
-    pub(super) fn url(&self, path: &str) -> String {
-        let scheme = if self.way == Way::Plain { "http" } else { "https" };
-        format!("{scheme}://{}{path}", self.host)
+    pub(super) fn url(&self, path: &str) -> Url {
+        let mut url = self.root.clone();
+        url.set_path(path);
+        url
     }
 
-    /// The registry's answer to a greeting without credentials.
-    pub(super) async fn greet(&self) -> Result<Response, reqwest::Error> {
-        self.faithful.get(self.url("/v2/")).send().await
+    /// Returns `true` if the URL has the registry's scheme, host and port.
+    pub(super) fn is_own(&self, url: &Url) -> bool {
+        url.origin() == self.root.origin()
+    }
+
+    /// The redirects to follow for a response that no digest protects.
+    pub(super) fn follow(&self) -> Follow {
+        if self.way == Way::Checked { Follow::KeepTls } else { Follow::Anywhere }
+    }
+
+    /// Sends a GET that carries `auth` only as long as it stays on this registry.
+    pub(super) async fn get(&self, url: Url, auth: &ClientAuth) -> Result<Response, SendError> {
+        redirect::send(url, self.follow(), |hop| {
+            self.sign(auth, &hop, self.client.get(hop.clone()))
+        })
+        .await
+    }
+
+    /// Adds `auth` to a request for `url`, if that is a URL of this registry.
+    pub(super) fn sign(
+        &self,
+        auth: &ClientAuth,
+        url: &Url,
+        request: RequestBuilder,
+    ) -> RequestBuilder {
+        if self.is_own(url) { auth.sign(request) } else { request }
     }
 }
 
@@ -192,9 +221,6 @@ const UPLOAD_LIMIT: Duration = Duration::from_secs(24 * 3_600);
 
 /// For the address of a name.
 const NAME_LIMIT: Duration = Duration::from_secs(5);
-
-/// Go's number.
-const REDIRECTS_MAX: usize = 10;
 
 #[cfg(test)]
 mod tests {

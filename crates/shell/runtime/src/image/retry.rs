@@ -5,7 +5,7 @@
 //! Invariant: every wait is bounded.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use ports::runtime::RuntimeError;
 use reqwest::header::RETRY_AFTER;
@@ -13,6 +13,7 @@ use reqwest::{Response, StatusCode};
 use serde::Deserialize;
 
 use super::reach::read;
+use super::redirect::SendError;
 
 /// Why a registry did not give what it was asked for.
 #[derive(Debug, thiserror::Error)]
@@ -21,7 +22,14 @@ pub(super) enum AskError {
     #[error("it says {status}{words}")]
     Refused { status: StatusCode, codes: Vec<String>, words: String, after: Option<Duration> },
     #[error("the connection failed")]
-    Broken(#[source] reqwest::Error),
+    Broken(#[from] SendError),
+    /// A server that the registry redirected to has refused the request.
+    #[error("it redirects to {server}")]
+    Redirected {
+        server: String,
+        #[source]
+        error: Box<Self>,
+    },
     #[error("the connection failed")]
     Io(#[from] io::Error),
     /// Said already, with the image's name.
@@ -42,9 +50,8 @@ struct RegistryError {
 }
 
 impl AskError {
-    /// Without the address, which says nothing new and may be signed.
     pub(super) fn broken(error: reqwest::Error) -> Self {
-        Self::Broken(error.without_url())
+        Self::Broken(error.into())
     }
 
     pub(super) async fn check(answer: Response) -> Result<Response, Self> {
@@ -66,9 +73,21 @@ impl AskError {
         codes.iter().any(|code| wanted.contains(&code.as_str()))
     }
 
-    fn status(&self) -> Option<StatusCode> {
-        let Self::Refused { status, .. } = self else { return None };
-        Some(*status)
+    pub(super) fn status(&self) -> Option<StatusCode> {
+        match self {
+            Self::Refused { status, .. } => Some(*status),
+            Self::Redirected { error, .. } => error.status(),
+            _ => None,
+        }
+    }
+
+    /// Returns `true` if a new token might help. Not every registry rejects an expired token with
+    /// 401: ECR Public uses 400.
+    pub(super) fn may_be_about_the_login(&self) -> bool {
+        let Self::Refused { status, codes, .. } = self else { return false };
+        *status == StatusCode::UNAUTHORIZED
+            || matches!(*status, StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN)
+                && (codes.is_empty() || self.says(&["UNAUTHORIZED", "DENIED"]))
     }
 
     pub(super) fn is_missing(&self) -> bool {
@@ -93,7 +112,9 @@ impl AskError {
                     && *status != StatusCode::REQUEST_TIMEOUT
                     && !status.is_server_error()
             }
-            Self::Broken(error) => error.is_builder() || error.is_redirect(),
+            Self::Broken(error) => error.is_final(),
+            // A signed URL of a storage service expires, and the next attempt gets a new one.
+            Self::Redirected { error, .. } => error.status() != Some(StatusCode::FORBIDDEN),
             Self::Io(_) => false,
             Self::Login(_) => true,
         }
@@ -110,7 +131,8 @@ impl AskError {
 /// The time that a registry asks for before the next try.
 pub(super) fn retry_after(answer: &Response) -> Option<Duration> {
     let after = answer.headers().get(RETRY_AFTER)?.to_str().ok()?;
-    after.trim().parse().ok().map(Duration::from_secs)
+    let until = || httpdate::parse_http_date(after).ok()?.duration_since(SystemTime::now()).ok();
+    after.trim().parse().ok().map(Duration::from_secs).or_else(until)
 }
 
 /// How long to wait after so many failures, and at least as long as the registry asks for.

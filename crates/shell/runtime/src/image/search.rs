@@ -10,6 +10,7 @@ use super::DOCUMENT_BYTES_MAX;
 use super::login::{ClientAuth, Registry, log_in, open};
 use super::lookup::{api_host, login_failed};
 use super::reach::{read, ways};
+use super::redirect;
 use crate::ContainerRuntime;
 use crate::fail::{failed, invalid, refused};
 
@@ -76,10 +77,14 @@ async fn search(
             log_in(&registry, asked, Some(&token)).await.map_err(denied)?.auth
         }
     };
-    let request = line.free.get(line.url("/v1/search")).header("X-Docker-Token", "true");
-    let request = shown.sign(request.query(&[("q", words), ("n", &limit.to_string())]));
+    let mut url = line.url("/v1/search");
+    url.query_pairs_mut().append_pair("q", words).append_pair("n", &limit.to_string());
+    let get = |hop: reqwest::Url| {
+        line.sign(&shown, &hop, line.client.get(hop.clone()).header("X-Docker-Token", "true"))
+    };
+    let answer = redirect::send(url, line.follow(), get).await;
+    let answer = answer.map_err(|error| failed(STEP, &error))?;
     let broken = |error: reqwest::Error| failed(STEP, &error.without_url());
-    let answer = request.send().await.map_err(broken)?;
     let status = answer.status();
     let body = read(answer, DOCUMENT_BYTES_MAX as usize).await.map_err(broken)?;
     let problem = match (status.as_u16(), serde_json::from_slice::<Page>(&body)) {

@@ -5,25 +5,29 @@
 //! Does not know: what is done with the answers.
 //! Invariant: each request is refused for good after a few logins, and ends.
 
+mod auth;
+#[cfg(test)]
+mod tests;
 pub(super) mod upload;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
 use ports::runtime::{RegistryAuth, RuntimeError};
 use reqwest::header::{ACCEPT, RANGE};
-use reqwest::{RequestBuilder, Response, StatusCode};
+use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use tokio::sync::mpsc;
 use types::ImageName;
 
+use self::auth::{ForeignToken, Pass, Purpose};
 use super::digest::digest_of;
-use super::login::{AuthDemand, ClientAuth, LoginError, Registry, greet, log_in, open};
+use super::login::LoginError;
 use super::manifest::Descriptor;
-use super::reach::{Line, STALL_LIMIT, Way, read, ways};
+use super::reach::{STALL_LIMIT, Way, read, ways};
 use super::retry::{AskError, pause};
 use super::{DOCUMENT_BYTES_MAX, is_digest};
 use crate::fail::{invalid, refused};
@@ -34,6 +38,8 @@ pub(super) struct Session {
     repository: String,
     /// Rights that a token is asked for, with spaces between them.
     scopes: String,
+    /// Scopes for repositories that a push may mount blobs from. The push works without them.
+    source_scopes: String,
     /// Purpose of all requests, for messages.
     step: &'static str,
     /// A tag or a digest.
@@ -45,6 +51,9 @@ pub(super) struct Session {
     pub(super) text: String,
     /// One logs in, the others wait for it.
     pass: tokio::sync::Mutex<Option<Arc<Pass>>>,
+    foreign_token: std::sync::Mutex<Option<ForeignToken>>,
+    /// The number of requests whose login was accepted.
+    served: AtomicU64,
 }
 
 /// Source that decides how the registry is reached: its name, or the scheme of an address.
@@ -55,15 +64,6 @@ enum Reach {
     Tls(Vec<String>),
     /// An address with `http://`.
     Plain,
-}
-
-/// A line and what is shown on it.
-struct Pass {
-    line: Arc<Line>,
-    auth: ClientAuth,
-    ends: Option<Instant>,
-    /// The registry took it at least once.
-    has_served: AtomicBool,
 }
 
 impl Session {
@@ -82,6 +82,7 @@ impl Session {
             host: host.to_owned(),
             repository: name.path.clone(),
             scopes: format!("repository:{}:pull", name.path),
+            source_scopes: String::new(),
             step: "pull the image",
             reference,
             credentials,
@@ -89,6 +90,8 @@ impl Session {
             retries: RETRIES_MAX,
             text: text.to_owned(),
             pass: tokio::sync::Mutex::default(),
+            foreign_token: std::sync::Mutex::default(),
+            served: AtomicU64::new(0),
         }
     }
 
@@ -125,53 +128,6 @@ impl Session {
         }
     }
 
-    /// Logged in, with a token that lasts for another request.
-    async fn pass(&self) -> Result<Arc<Pass>, RuntimeError> {
-        let mut current = self.pass.lock().await;
-        let now = Instant::now();
-        if let Some(pass) = current.as_ref().filter(|pass| pass.ends.is_none_or(|ends| now < ends))
-        {
-            return Ok(Arc::clone(pass));
-        }
-        // The way that was found stays: a server that once had TLS is not asked without it.
-        let known = current.take().map(|pass| Arc::clone(&pass.line));
-        let (line, asked) = match known {
-            Some(line) => {
-                let asked = self.insist(|| greet(&line)).await?;
-                (line, asked)
-            }
-            None => {
-                let ways = self.ways().await;
-                let (line, asked) = self.insist(|| open(&self.host, &ways)).await?;
-                (Arc::new(line), asked)
-            }
-        };
-        let pass = self.log_in(line, asked).await?;
-        *current = Some(Arc::clone(&pass));
-        Ok(pass)
-    }
-
-    async fn log_in(&self, line: Arc<Line>, asked: AuthDemand) -> Result<Arc<Pass>, RuntimeError> {
-        let registry = Registry { line: &line, scopes: &self.scopes };
-        let login =
-            self.insist(|| log_in(&registry, asked.clone(), self.credentials.as_ref())).await?;
-        let ends = login.lasts.map(|lasts| Instant::now() + lasts.mul_f64(0.8));
-        Ok(Arc::new(Pass { line, auth: login.auth, ends, has_served: AtomicBool::new(false) }))
-    }
-
-    /// Replaces a refused login with one of the kind that the refusal asks for: a token may be
-    /// revoked before it expires, and a repository may want one though the registry itself does
-    /// not.
-    async fn renew(&self, old: &Arc<Pass>, asked: AuthDemand) -> Result<Arc<Pass>, RuntimeError> {
-        let mut current = self.pass.lock().await;
-        if let Some(newer) = current.as_ref().filter(|newer| !Arc::ptr_eq(newer, old)) {
-            return Ok(Arc::clone(newer));
-        }
-        let pass = self.log_in(Arc::clone(&old.line), asked).await?;
-        *current = Some(Arc::clone(&pass));
-        Ok(pass)
-    }
-
     async fn insist<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, RuntimeError>
     where
         F: Future<Output = Result<T, LoginError>>,
@@ -194,45 +150,19 @@ impl Session {
     }
 
     /// Requests a path below the repository and returns the registry's answer.
-    async fn ask(
+    async fn get(
         &self,
         path: &str,
+        purpose: Purpose,
         fill: impl Fn(RequestBuilder) -> RequestBuilder,
     ) -> Result<Response, AskError> {
-        self.send(|pass| pass.auth.sign(fill(pass.line.free.get(self.url(pass, path))))).await
+        self.send(&self.url(path).await?, purpose, |line, url| fill(line.client.get(url))).await
     }
 
-    fn url(&self, pass: &Pass, path: &str) -> String {
-        pass.line.url(&format!("/v2/{}/{path}", self.repository))
-    }
-
-    /// Sends a request, and again with a new login when the registry asks for one.
-    async fn send(&self, request: impl Fn(&Pass) -> RequestBuilder) -> Result<Response, AskError> {
-        let mut pass = self.pass().await.map_err(AskError::Login)?;
-        let mut refusals = 0;
-        loop {
-            let answer = request(&pass).send().await.map_err(AskError::broken)?;
-            if answer.status() != StatusCode::UNAUTHORIZED {
-                pass.has_served.store(true, Ordering::Relaxed);
-                return AskError::check(answer).await;
-            }
-            let asked = AuthDemand::of(answer.headers());
-            let was_good = pass.has_served.load(Ordering::Relaxed);
-            // A second one that never served would not be the last.
-            let give_up = refusals >= RENEWALS_MAX || refusals > 0 && !was_good;
-            // Another server, to which the registry has sent the request, names no token server.
-            let own = reqwest::Url::parse(&pass.line.url("/"));
-            let is_foreign = own.is_ok_and(|own| own.origin() != answer.url().origin());
-            if give_up || is_foreign && self.step == upload::PUSH || asked == AuthDemand::Nothing {
-                return AskError::check(answer).await;
-            }
-            refusals += 1;
-            let next = self.renew(&pass, asked).await.map_err(AskError::Login)?;
-            if next.auth == pass.auth {
-                return AskError::check(answer).await;
-            }
-            pass = next;
-        }
+    /// The URL of a path below the repository. Its scheme is known only after the first contact.
+    async fn url(&self, path: &str) -> Result<Url, AskError> {
+        let pass = self.pass().await.map_err(AskError::Login)?;
+        Ok(pass.line.url(&format!("/v2/{}/{path}", self.repository)))
     }
 
     /// The manifest under a tag or a digest, and its own digest.
@@ -244,7 +174,8 @@ impl Session {
         let mut failures = 0;
         let bytes = loop {
             let ask = async {
-                let answer = self.ask(&path, |request| request.header(ACCEPT, MANIFEST_TYPES));
+                let answer = self
+                    .get(&path, Purpose::Other, |request| request.header(ACCEPT, MANIFEST_TYPES));
                 let bytes = read(answer.await?, DOCUMENT_BYTES_MAX as usize).await;
                 bytes.map_err(AskError::broken)
             };
@@ -279,7 +210,8 @@ impl Session {
     pub(super) async fn document(&self, descriptor: &Descriptor) -> Result<Vec<u8>, RuntimeError> {
         check_descriptor(descriptor)?;
         let (sender, mut receiver) = mpsc::channel::<io::Result<Bytes>>(CHUNKS_MAX);
-        let collect = async {
+        // Owns the receiver, so that the download stops when the blob is too large.
+        let collect = async move {
             let mut bytes = Vec::new();
             while let Some(Ok(chunk)) = receiver.recv().await {
                 bytes.extend_from_slice(&chunk);
@@ -334,7 +266,7 @@ impl Session {
     ) -> Result<(), Download> {
         let from = *offset;
         let path = format!("blobs/{}", descriptor.digest);
-        let ask = self.ask(&path, |request| match from {
+        let ask = self.get(&path, Purpose::Blob, |request| match from {
             0 => request,
             from => request.header(RANGE, format!("bytes={from}-")),
         });
@@ -437,69 +369,4 @@ pub(super) const CHUNKS_MAX: usize = 4;
 /// Tries without any progress.
 const RETRIES_MAX: u32 = 5;
 
-/// Logins that one request may use up.
-const RENEWALS_MAX: u32 = 5;
-
 const REQUEST_LIMIT: Duration = Duration::from_secs(60);
-
-#[cfg(test)]
-mod tests {
-    use super::super::login::tests::{CHALLENGE, http, serve};
-    use super::super::reference::parse_name;
-    use super::*;
-
-    #[tokio::test]
-    async fn a_token_that_has_ended_is_replaced_in_the_middle_of_a_pull() {
-        let token = |name| format!("{{\"access_token\": \"{name}\", \"expires_in\": 0}}");
-        let round = |name| {
-            let first = http("401 Unauthorized", CHALLENGE, "");
-            [first, http("200 OK", "", &token(name)), http("200 OK", "", "{}")]
-        };
-        let (address, server) = serve([round("one"), round("two")].concat());
-        let text = format!("{address}/team/app:1");
-        let session = Session::new(&parse_name(&text).unwrap(), &text, None, &[]);
-        for _ in 0..2 {
-            session.manifest_bytes(&session.reference).await.unwrap();
-        }
-        let asked = server.join().unwrap();
-        for (at, name) in [(2, "one"), (5, "two")] {
-            assert!(asked[at].starts_with("GET /v2/team/app/manifests/1 "), "{}", asked[at]);
-            assert!(asked[at].contains(&format!("authorization: Bearer {name}")), "{}", asked[at]);
-        }
-    }
-
-    #[tokio::test]
-    async fn a_refusal_is_answered_with_what_it_asks_for() {
-        let refusal = || http("401 Unauthorized", CHALLENGE, "");
-        let token = |name| http("200 OK", "", &format!("{{\"token\": \"{name}\"}}"));
-        let (open, good) = (http("200 OK", "", "{}"), http("200 OK", "", "{}"));
-        let ends = |asked: &[String]| -> Vec<String> {
-            let words = |text: &String| text.split("authorization: ").nth(1).map(str::to_owned);
-            let line = |text: String| text.lines().next().unwrap_or_default().to_owned();
-            asked.iter().map(|text| words(text).map_or_else(String::new, line)).collect()
-        };
-        for (answers, is_taken, shown) in [
-            // The door is open, the repository is not.
-            (vec![open, refusal(), token("a"), good], true, vec!["", "", "", "Bearer a"]),
-            // Taken back before its end.
-            (
-                vec![refusal(), token("a"), refusal(), token("b"), http("200 OK", "", "{}")],
-                true,
-                vec!["", "", "Bearer a", "", "Bearer b"],
-            ),
-            // Never taken.
-            (
-                vec![refusal(), token("a"), refusal(), token("b"), refusal()],
-                false,
-                vec!["", "", "Bearer a", "", "Bearer b"],
-            ),
-        ] {
-            let (address, server) = serve(answers);
-            let text = format!("{address}/team/app:1");
-            let session = Session::new(&parse_name(&text).unwrap(), &text, None, &[]);
-            let result = session.manifest_bytes("1").await;
-            assert_eq!(result.is_ok(), is_taken, "{result:?}");
-            assert_eq!(ends(&server.join().unwrap()), shown);
-        }
-    }
-}

@@ -10,13 +10,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ports::runtime::RuntimeError;
-use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE, LOCATION};
+use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use reqwest::{Body, Response, StatusCode, Url};
 use tokio::sync::watch;
 
-use super::{Pass, Session};
+use super::Session;
+use super::auth::Purpose;
 use crate::fail::refused;
-use crate::image::reach::{STALL_LIMIT, Way};
+use crate::image::reach::{Line, STALL_LIMIT, Way};
+use crate::image::redirect::{SendError, location};
 use crate::image::retry::AskError;
 
 /// The bytes of a blob, which can be sent more than once.
@@ -56,15 +58,18 @@ impl Session {
     pub(crate) fn for_pushing<'a>(mut self, sources: impl Iterator<Item = &'a str>) -> Self {
         self.step = PUSH;
         self.scopes.push_str(",push");
-        self.scopes.extend(sources.map(|source| format!(" repository:{source}:pull")));
+        let scopes = sources.map(|source| format!("repository:{source}:pull"));
+        self.source_scopes = Vec::from_iter(scopes).join(" ");
         self
     }
 
     pub(crate) async fn has_blob(&self, digest: &str) -> Result<bool, RuntimeError> {
         let path = format!("blobs/{digest}");
-        let ask = |pass: &Pass| pass.auth.sign(pass.line.free.head(self.url(pass, &path)));
+        let head = |line: &Line, url: Url| line.client.head(url);
         self.repeat(|| async {
-            match self.send(ask).await {
+            match self.send(&self.url(&path).await?, Purpose::Shortcut, head).await {
+                // The storage behind the registry cannot be asked safely, so upload the blob.
+                Err(AskError::Broken(SendError::Downgrade(_))) => Ok(false),
                 // Some deny a repository that the first upload will make.
                 Err(error) if error.is_missing() || error.is_denied() => Ok(false),
                 answer => answer.map(|_| true),
@@ -75,7 +80,8 @@ impl Session {
 
     /// `true` if the registry has taken the blob from another of its repositories.
     pub(crate) async fn mount_blob(&self, digest: &str, from: &str) -> bool {
-        let Ok(answer) = self.begin(&[("mount", digest), ("from", from)]).await else {
+        let Ok(answer) = self.begin(Purpose::Shortcut, &[("mount", digest), ("from", from)]).await
+        else {
             return false;
         };
         if answer.status() == StatusCode::CREATED {
@@ -83,7 +89,7 @@ impl Session {
         }
         // It has begun an upload instead.
         if let Some(url) = location(&answer).filter(|url| url.origin() == answer.url().origin()) {
-            let _ = self.send(|pass| pass.auth.sign(pass.line.faithful.delete(url.clone()))).await;
+            let _ = self.send(&url, Purpose::Shortcut, |line, url| line.client.delete(url)).await;
         }
         false
     }
@@ -103,19 +109,19 @@ impl Session {
         manifest: &str,
     ) -> Result<(), RuntimeError> {
         let path = format!("manifests/{}", self.reference);
-        let put = |pass: &Pass| {
-            let request = pass.line.faithful.put(self.url(pass, &path));
-            pass.auth.sign(request.header(CONTENT_TYPE, media_type).body(manifest.to_owned()))
+        let put = |line: &Line, url: Url| {
+            line.client.put(url).header(CONTENT_TYPE, media_type).body(manifest.to_owned())
         };
-        self.repeat(|| self.send(put)).await.map(drop)
+        let attempt = || async { self.send(&self.url(&path).await?, Purpose::Other, put).await };
+        self.repeat(attempt).await.map(drop)
     }
 
-    async fn begin(&self, query: &[(&str, &str)]) -> Result<Response, AskError> {
-        self.send(|pass| {
-            let request = pass.line.faithful.post(self.url(pass, "blobs/uploads/"));
-            pass.auth.sign(request.query(query).header(CONTENT_LENGTH, 0))
-        })
-        .await
+    async fn begin(&self, purpose: Purpose, query: &[(&str, &str)]) -> Result<Response, AskError> {
+        let mut url = self.url("blobs/uploads/").await?;
+        if !query.is_empty() {
+            url.query_pairs_mut().extend_pairs(query);
+        }
+        self.send(&url, purpose, |line, url| line.client.post(url).header(CONTENT_LENGTH, 0)).await
     }
 
     async fn put_once(
@@ -124,7 +130,7 @@ impl Session {
         content: &Content,
         progress: &impl Fn(u64),
     ) -> Result<(), AskError> {
-        let begun = self.begin(&[]).await?;
+        let begun = self.begin(Purpose::Other, &[]).await?;
         let is_strict = self.pass().await.map_err(AskError::Login)?.line.way == Way::Checked;
         let Some(mut url) = location(&begun).filter(|url| !is_strict || url.scheme() == "https")
         else {
@@ -133,13 +139,10 @@ impl Session {
             return Err(AskError::Login(refused(PUSH, format!("{} {words}", self.host))));
         };
         url.query_pairs_mut().append_pair("digest", digest);
-        let is_own = url.origin() == begun.url().origin();
         let (sent, mut seen) = watch::channel(0);
-        let mut put = std::pin::pin!(self.send(|pass| {
-            let request = pass.line.patient.put(url.clone()).header(CONTENT_LENGTH, content.size());
-            let request = request.header(CONTENT_TYPE, "application/octet-stream");
-            let request = request.body(content.body(&sent));
-            if is_own { pass.auth.sign(request) } else { request }
+        let mut put = std::pin::pin!(self.send(&url, Purpose::Other, |line, url| {
+            let request = line.patient.put(url).header(CONTENT_LENGTH, content.size());
+            request.header(CONTENT_TYPE, "application/octet-stream").body(content.body(&sent))
         }));
         loop {
             tokio::select! {
@@ -170,10 +173,6 @@ impl Session {
             }
         }
     }
-}
-
-fn location(answer: &Response) -> Option<Url> {
-    answer.url().join(answer.headers().get(LOCATION)?.to_str().ok()?).ok()
 }
 
 pub(crate) const PUSH: &str = "push the image";

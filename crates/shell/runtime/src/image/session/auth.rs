@@ -1,0 +1,254 @@
+//! Authenticates the requests of a session, and logs in again when the registry rejects a token.
+//!
+//! Invariant: the user's credentials go only to the registry and to the token server that the
+//! registry itself names. A server that the registry redirects to gets an anonymous token at most.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+use std::time::Instant;
+
+use ports::runtime::{RegistryAuth, RuntimeError};
+use reqwest::{RequestBuilder, Response, StatusCode, Url};
+
+use super::Session;
+use super::upload::PUSH;
+use crate::image::login::{AuthDemand, ClientAuth, Registry, log_in, open};
+use crate::image::reach::Line;
+use crate::image::redirect::{self, Follow};
+use crate::image::retry::AskError;
+
+/// A connection to the registry and the current login, shared by parallel requests.
+pub(super) struct Pass {
+    pub(super) line: Arc<Line>,
+    /// The challenge that `auth` answers.
+    demand: AuthDemand,
+    /// The scopes requested beyond the session's own, separated by spaces.
+    more_scopes: String,
+    auth: ClientAuth,
+    renew_at: Option<Instant>,
+}
+
+/// An anonymous token for a server that the registry redirects to.
+#[derive(Clone)]
+pub(super) struct ForeignToken {
+    server: Url,
+    auth: ClientAuth,
+}
+
+/// The purpose of a request, which decides how redirects and refusals are handled.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// Downloads content that the caller verifies by its digest.
+    Blob,
+    /// Only saves work, so a refusal is not worth many logins.
+    Shortcut,
+    Other,
+}
+
+impl Session {
+    /// Returns the current login, and renews it first if it is about to expire.
+    pub(super) async fn pass(&self) -> Result<Arc<Pass>, RuntimeError> {
+        let mut current = self.pass.lock().await;
+        let pass = match current.as_ref() {
+            Some(pass) if pass.renew_at.is_none_or(|at| Instant::now() < at) => Arc::clone(pass),
+            // The connection is kept, so a server that once had TLS is never tried without it.
+            Some(old) => self.log_in(&old.line, old.demand.clone(), &old.more_scopes).await?,
+            None => {
+                let ways = self.ways().await;
+                let (line, demand) = self.insist(|| open(&self.host, &ways)).await?;
+                self.log_in(&Arc::new(line), demand, &self.source_scopes).await?
+            }
+        };
+        *current = Some(Arc::clone(&pass));
+        Ok(pass)
+    }
+
+    /// Sends a request, and again with a new login whenever the registry rejects the current one.
+    pub(super) async fn send(
+        &self,
+        url: &Url,
+        purpose: Purpose,
+        build: impl Fn(&Line, Url) -> RequestBuilder,
+    ) -> Result<Response, AskError> {
+        let mut pass = self.pass().await.map_err(AskError::Login)?;
+        let mut served = self.served.load(Ordering::Relaxed);
+        let mut renewals = 0;
+        loop {
+            let answer = self.send_once(&pass, url, purpose, &build).await?;
+            let server = answer.url().clone();
+            let demand = AuthDemand::of(answer.headers());
+            let result = AskError::check(answer).await;
+            let error = match result {
+                Err(error) if error.may_be_about_the_login() => error,
+                result => {
+                    self.served.fetch_add(1, Ordering::Relaxed);
+                    return result;
+                }
+            };
+            // Parallel requests share a token, and one of them can lose the race for each new
+            // token. That says nothing about the credentials as long as the others succeed.
+            let served_now = self.served.load(Ordering::Relaxed);
+            if std::mem::replace(&mut served, served_now) != served_now {
+                renewals = 0;
+            }
+            renewals += 1;
+            let limit = renewals_max(&error, &demand, purpose, served);
+            if !pass.line.is_own(&server) {
+                // The registry itself may have needed a login on the way there.
+                let may_renew = renewals <= limit + 1;
+                if may_renew && self.fetch_foreign_token(&pass.line, &server, demand).await? {
+                    continue;
+                }
+                let server = redirect::origin_of(&server);
+                return Err(AskError::Redirected { server, error: Box::new(error) });
+            }
+            let demand = self.next_demand(&pass, demand, served).filter(|_| renewals <= limit);
+            let Some(demand) = demand else { return Err(error) };
+            pass = self.renew(&pass, demand).await.map_err(AskError::Login)?;
+        }
+    }
+
+    async fn send_once(
+        &self,
+        pass: &Pass,
+        url: &Url,
+        purpose: Purpose,
+        build: &impl Fn(&Line, Url) -> RequestBuilder,
+    ) -> Result<Response, AskError> {
+        let foreign = self.foreign_token.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let follow = if purpose == Purpose::Blob { Follow::Anywhere } else { pass.line.follow() };
+        let signed = |hop: Url| {
+            let auth = match &foreign {
+                _ if pass.line.is_own(&hop) => &pass.auth,
+                Some(token) if token.server.origin() == hop.origin() => &token.auth,
+                _ => &ClientAuth::Anonymous,
+            };
+            auth.sign(build(&pass.line, hop))
+        };
+        Ok(redirect::send(url.clone(), follow, signed).await?)
+    }
+
+    /// The challenge to answer after a refusal, or `None` if another login would be no different.
+    fn next_demand(&self, pass: &Pass, demand: AuthDemand, served: u64) -> Option<AuthDemand> {
+        let has_password = matches!(self.credentials, Some(RegistryAuth::Password { .. }));
+        match (demand, &pass.demand) {
+            _ if matches!(self.credentials, Some(RegistryAuth::RegistryToken(_))) => None,
+            (demand @ AuthDemand::Token(_), _) => Some(demand),
+            (AuthDemand::Password, AuthDemand::Token(_)) if has_password && served == 0 => {
+                Some(AuthDemand::Password)
+            }
+            // Harbor rejects an expired token with a Basic challenge, and ECR Public with none.
+            (_, known @ AuthDemand::Token(_)) => Some(known.clone()),
+            (AuthDemand::Password, AuthDemand::Nothing) => Some(AuthDemand::Password),
+            _ => None,
+        }
+    }
+
+    /// Replaces a rejected login, unless a parallel request has already done so.
+    async fn renew(&self, old: &Arc<Pass>, demand: AuthDemand) -> Result<Arc<Pass>, RuntimeError> {
+        let mut current = self.pass.lock().await;
+        if let Some(newer) = current.as_ref().filter(|newer| !Arc::ptr_eq(newer, old)) {
+            return Ok(Arc::clone(newer));
+        }
+        let more_scopes = format!("{} {}", self.source_scopes, demand.missing_scopes());
+        let pass = self.log_in(&old.line, demand, more_scopes.trim()).await?;
+        *current = Some(Arc::clone(&pass));
+        Ok(pass)
+    }
+
+    async fn log_in(
+        &self,
+        line: &Arc<Line>,
+        demand: AuthDemand,
+        mut more_scopes: &str,
+    ) -> Result<Arc<Pass>, RuntimeError> {
+        let login = loop {
+            let scopes = format!("{} {more_scopes}", self.scopes);
+            let registry = Registry { line, scopes: scopes.trim() };
+            let attempt = || log_in(&registry, demand.clone(), self.credentials.as_ref());
+            match self.insist(attempt).await {
+                // Quay and GHCR reject the whole request if they dislike one of its scopes.
+                Err(_) if !more_scopes.is_empty() => more_scopes = "",
+                login => break login?,
+            }
+        };
+        Ok(Arc::new(Pass {
+            line: Arc::clone(line),
+            demand,
+            more_scopes: more_scopes.to_owned(),
+            auth: login.auth,
+            renew_at: login.lasts.map(|lasts| Instant::now() + lasts.mul_f64(RENEW_AFTER_SHARE)),
+        }))
+    }
+
+    /// Returns `false` if the server does not offer tokens, or an anonymous one is of no use.
+    async fn fetch_foreign_token(
+        &self,
+        line: &Line,
+        server: &Url,
+        demand: AuthDemand,
+    ) -> Result<bool, AskError> {
+        let AuthDemand::Token(challenge) = &demand else { return Ok(false) };
+        if self.step == PUSH {
+            return Ok(false);
+        }
+        // The repository may have another name on that server.
+        let scopes = if challenge.scope.is_empty() { &self.scopes } else { &challenge.scope };
+        let registry = Registry { line, scopes };
+        let login = self.insist(|| log_in(&registry, demand.clone(), None)).await;
+        let auth = login.map_err(AskError::Login)?.auth;
+        let token = ForeignToken { server: server.clone(), auth };
+        *self.foreign_token.lock().unwrap_or_else(PoisonError::into_inner) = Some(token);
+        Ok(true)
+    }
+}
+
+/// How many logins in a row a request may use while no request of the session succeeds. `served`
+/// counts the requests that have succeeded so far.
+fn renewals_max(error: &AskError, demand: &AuthDemand, purpose: Purpose, served: u64) -> u32 {
+    let is_challenge = error.status() == Some(StatusCode::UNAUTHORIZED);
+    if served == 0 {
+        return u32::from(is_challenge);
+    }
+    if purpose == Purpose::Shortcut || !demand.missing_scopes().is_empty() {
+        return 1;
+    }
+    if is_challenge { RENEWALS_MAX } else { RENEWALS_UNASKED_MAX }
+}
+
+/// Credentials that have worked are probably still right, so a 401 means a revoked token.
+const RENEWALS_MAX: u32 = 10;
+
+/// After a 400 or 403, which more often means a missing permission than an expired token.
+const RENEWALS_UNASKED_MAX: u32 = 3;
+
+/// The part of a token's lifetime after which it is renewed.
+const RENEW_AFTER_SHARE: f64 = 0.8;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::image::login::tests::{CHALLENGE, http, serve};
+    use crate::image::reference::parse_name;
+
+    #[tokio::test]
+    async fn a_token_that_has_expired_is_replaced_in_the_middle_of_a_pull() {
+        let token = |name| http("200 OK", "", &format!("{{\"access_token\": \"{name}\"}}"));
+        let manifest = || http("200 OK", "", "{}");
+        let greeting = http("401 Unauthorized", CHALLENGE, "");
+        let (address, server) =
+            serve(vec![greeting, token("one"), manifest(), token("two"), manifest()]);
+        let text = format!("{address}/team/app:1");
+        let session = Session::new(&parse_name(&text).unwrap(), &text, None, &[]);
+        for _ in 0..2 {
+            session.manifest_bytes(&session.reference).await.unwrap();
+            let mut pass = session.pass.lock().await;
+            Arc::get_mut(pass.as_mut().unwrap()).unwrap().renew_at = Some(Instant::now());
+        }
+        let asked = server.join().unwrap();
+        for (at, name) in [(2, "one"), (4, "two")] {
+            assert!(asked[at].starts_with("GET /v2/team/app/manifests/1 "), "{}", asked[at]);
+            assert!(asked[at].contains(&format!("authorization: Bearer {name}")), "{}", asked[at]);
+        }
+    }
+}
