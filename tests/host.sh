@@ -13,6 +13,12 @@ host_pids=
 inside() { nsenter --net="/run/netns/$name" "$@"; }
 shoal() { "$program" -H "$DOCKER_HOST" "$@"; }
 
+# skipped NAME REASON: reports a part that cannot run here, also in the summary of `./test`
+skipped() {
+    mkdir -p "${CARGO_TARGET_DIR:-$here/target}/test-logs"
+    echo "skipped: $1: $2" | tee -a "${CARGO_TARGET_DIR:-$here/target}/test-logs/skipped"
+}
+
 begin_host() {
     ip netns add "$name"
     ip -n "$name" link set lo up

@@ -36,6 +36,18 @@ impl Mark {
         fs::read_to_string(&self.file).is_ok_and(|before| before == self.now)
     }
 
+    /// The report of the tests that the last run skipped.
+    pub(crate) fn skipped(&self) -> String {
+        fs::read_to_string(self.file.with_extension("skipped")).unwrap_or_default()
+    }
+
+    pub(crate) fn set_skipped(&self, lines: &str) -> Result<()> {
+        if self.file.exists() {
+            fs::write(self.file.with_extension("skipped"), lines)?;
+        }
+        Ok(())
+    }
+
     pub(crate) fn set(&self, passed: bool, took: Duration) -> Result<()> {
         if passed && took >= LONG {
             fs::create_dir_all(self.file.parent().unwrap_or(Path::new(".")))?;

@@ -4,7 +4,7 @@
 //! Does not know: what a program tests.
 //! Invariant: a program that hangs is ended, and counts as failed.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Seek, Write};
 use std::os::unix::process::CommandExt;
@@ -129,8 +129,9 @@ fn perform(root: &Path, program: &Program, options: &Options) -> Outcome {
     // Before it runs: whatever changes meanwhile was not tested.
     let mark = Mark::of(root, &program.name, &program.path, &program.folder);
     let mark = mark.ok().filter(|_| options.args.is_empty());
-    if options.changed && mark.as_ref().is_some_and(Mark::is_there) {
+    if let Some(mark) = mark.as_ref().filter(|mark| options.changed && mark.is_there()) {
         println!("{:<24} unchanged since it passed", program.name);
+        report_skipped(root, &mark.skipped());
         let (name, counts) = (program.name.clone(), String::new());
         return Outcome { name, passed: true, counts, took: Duration::ZERO };
     }
@@ -145,7 +146,10 @@ fn perform(root: &Path, program: &Program, options: &Options) -> Outcome {
         counts: counts(&output),
         took: begun.elapsed(),
     };
-    if let Some(error) = mark.and_then(|mark| mark.set(passed, outcome.took).err()) {
+    let line = |(test, reason)| format!("skipped: {} {test}: {reason}\n", program.name);
+    let skipped: String = skipped_tests(&output).into_iter().map(line).collect();
+    let remember = |mark: Mark| mark.set(passed, outcome.took).and(mark.set_skipped(&skipped));
+    if let Some(error) = mark.and_then(|mark| remember(mark).err()) {
         println!("{}: it will run again: {error:#}", outcome.name);
     }
     let Outcome { name, counts, took, .. } = &outcome;
@@ -157,7 +161,23 @@ fn perform(root: &Path, program: &Program, options: &Options) -> Outcome {
             println!("the reasons are not kept: {error:#}");
         }
     }
+    report_skipped(root, &skipped);
     outcome
+}
+
+/// The reasons of the tests that called `testkit::skip`, by test name.
+fn skipped_tests(output: &str) -> BTreeMap<&str, &str> {
+    output.lines().filter_map(|line| line.strip_prefix("SKIPPED ")?.split_once(": ")).collect()
+}
+
+/// Prints the lines, and adds them to a file that `./test` shows in its summary.
+fn report_skipped(root: &Path, lines: &str) {
+    print!("{lines}");
+    let path = crate::target(root).join("test-logs/skipped");
+    let file = File::options().append(true).create(true).open(path);
+    if let Err(error) = file.and_then(|mut file| file.write_all(lines.as_bytes())) {
+        println!("cannot save the list of skipped tests: {error}");
+    }
 }
 
 /// Adds why tests failed to a file that `./test` prints at its end, after the thousands of lines
@@ -235,8 +255,18 @@ fn perform_under_limit(program: &Program, args: &[String], log: &Path) -> Result
 fn counts(output: &str) -> String {
     let line = output.lines().rev().find_map(|line| line.strip_prefix("test result: "));
     let counts = line.and_then(|line| line.split_once(". ")).map(|(_, counts)| counts);
-    let parts = counts.unwrap_or("no result").split("; ");
-    let told = parts.filter(|part| !part.starts_with("0 ") && !part.starts_with("finished"));
+    let mut parts: Vec<String> =
+        counts.unwrap_or("no result").split("; ").map(Into::into).collect();
+    // Rust's own harness has counted the skipped tests as passed.
+    if !parts.iter().any(|part| part.ends_with(" skipped"))
+        && let Some(Ok(passed)) = parts[0].strip_suffix(" passed").map(str::parse::<usize>)
+    {
+        let skipped = skipped_tests(output).len();
+        parts[0] = format!("{} passed", passed.saturating_sub(skipped));
+        parts.insert(1, format!("{skipped} skipped"));
+    }
+    let told =
+        parts.into_iter().filter(|part| !part.starts_with("0 ") && !part.starts_with("finished"));
     told.collect::<Vec<_>>().join(", ")
 }
 
@@ -273,6 +303,14 @@ mod tests {
                       3 filtered out; finished in 0.01s\n\n";
         assert_eq!(counts(output), "2 passed, 1 ignored, 3 filtered out");
         assert_eq!(counts("Segmentation fault"), "no result");
+    }
+
+    #[test]
+    fn a_skipped_test_does_not_count_as_passed() {
+        let skips = "SKIPPED a::b: no IPv4\nSKIPPED a::b: no IPv6\nSKIPPED c: no root\n";
+        let standard = format!("{skips}test result: ok. 3 passed; 0 failed; 0 ignored\n");
+        let ours = format!("{skips}test result: ok. 1 passed; 0 failed; 2 skipped\n");
+        assert_eq!([counts(&standard), counts(&ours)], ["1 passed, 2 skipped"; 2]);
     }
 
     #[test]

@@ -7,6 +7,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::time::Instant;
 
+use crate::skip;
+
 /// A name and what it runs.
 pub type Test = (&'static str, fn());
 
@@ -25,21 +27,32 @@ pub fn run_tests(args: &[String], tests: &[Test], before: fn(), after: fn()) -> 
         .iter()
         .filter(|(name, _)| wanted.is_empty() || wanted.iter().any(|w| name.contains(*w)));
     let (mut passed, mut failed) = (0, Vec::new());
+    let mut skipped = 0;
     for (name, test) in selected {
+        skip::begin_test(name);
         let begin = Instant::now();
         let result = catch_unwind(AssertUnwindSafe(test));
-        let words = if result.is_ok() { "ok" } else { "FAILED" };
+        let words = match result {
+            Ok(()) if skip::is_skipped() => {
+                skipped += 1;
+                "skipped"
+            }
+            Ok(()) => {
+                passed += 1;
+                "ok"
+            }
+            Err(_) => {
+                failed.push(*name);
+                "FAILED"
+            }
+        };
         println!("test {name} ... {words} ({} ms)", begin.elapsed().as_millis());
-        match result {
-            Ok(()) => passed += 1,
-            Err(_) => failed.push(*name),
-        }
     }
     after();
     let words = if failed.is_empty() { "ok" } else { "FAILED" };
     for name in &failed {
         println!("failed: {name}");
     }
-    println!("test result: {words}. {passed} passed; {} failed", failed.len());
+    println!("test result: {words}. {passed} passed; {} failed; {skipped} skipped", failed.len());
     if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -12,10 +12,12 @@ pub mod fake;
 mod fixture;
 mod harness;
 mod print;
+mod skip;
 
 pub use fixture::{Fixture, apply, fixture, node_id, service_id};
 pub use harness::{Test, run_tests};
 pub use print::print_plan;
+pub use skip::skip;
 
 /// Compares two texts line by line, blanks at the ends of lines and comments (`#`) aside.
 ///

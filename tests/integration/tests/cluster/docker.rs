@@ -106,7 +106,7 @@ fn current() -> Option<PathBuf> {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/clients/conda/bin/docker");
     let path = Some(PathBuf::from(path)).filter(|path| path.is_file());
     if path.is_none() {
-        eprintln!("the current docker command is left out: tests/clients/docker installs it");
+        testkit::skip("the current docker command is left out: tests/clients/docker installs it");
     }
     path.filter(|_| std::env::var_os("DOCKER_BIN").is_none())
 }
@@ -191,7 +191,9 @@ fn a_node_outside_of_a_cluster_says_so_in_dockers_words() {
 /// node.
 #[test]
 fn dockers_current_command_finds_what_it_expects() {
-    let Some(program) = current() else { return };
+    let Some(program) = current() else {
+        return testkit::skip("it needs the current docker command, and DOCKER_BIN unset");
+    };
     let lab = integration::booted(1).unwrap();
     integration::load_image(&lab).unwrap();
     let host = lab.host(1);

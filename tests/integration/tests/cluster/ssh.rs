@@ -17,7 +17,7 @@ const PORT: u16 = 2222;
 #[test]
 fn a_daemon_on_another_host_is_reached_through_ssh() {
     if !Path::new(SERVER).exists() {
-        println!("not tested: {SERVER} is not there (package openssh-server)");
+        testkit::skip(format!("{SERVER} is not there (package openssh-server)"));
         return;
     }
     let lab = booted(2).unwrap();

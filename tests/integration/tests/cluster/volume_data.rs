@@ -196,7 +196,7 @@ fn serve_s3(lab: &Lab, host: &Host) -> bool {
     let weed =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/clients/seaweedfs/bin/weed");
     if !weed.exists() {
-        println!("S3: skipped, a folder instead: tests/integration/servers gets SeaweedFS");
+        testkit::skip("S3 is replaced by a directory: tests/integration/servers gets SeaweedFS");
         return false;
     }
     let dir = lab.folder().join("s3");

@@ -315,7 +315,9 @@ mod tests {
                 info[..FILTER.len()].copy_from_slice(FILTER);
                 // Asking for one makes it.
                 if let Err(error) = ask(&socket, family, GET_INFO, &mut info) {
-                    println!("skipped: this kernel has no legacy tables of {family:?}: {error}");
+                    testkit::skip(format!(
+                        "this kernel has no legacy tables of {family:?}: {error}"
+                    ));
                     continue;
                 }
                 let table = Legacy::read(family).unwrap().unwrap();

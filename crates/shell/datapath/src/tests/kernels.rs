@@ -38,10 +38,11 @@ fn family_of(address: IpAddr) -> AddressFamily {
 }
 
 /// `true` if this kernel has no SCTP; then prints why the test is skipped.
+#[track_caller]
 fn without_sctp() -> bool {
     let missing = sctp_socket(AddressFamily::Inet).err();
     if let Some(error) = &missing {
-        println!("skipped: this kernel has no SCTP: {error}");
+        testkit::skip(format!("this kernel has no SCTP: {error}"));
     }
     missing.is_some()
 }
@@ -210,7 +211,7 @@ fn loss_and_delay_of_a_link_are_measured() {
         let network = lab.add_network(1);
         lab.tell_all().await;
         if let Err(problem) = shape(lab, 1, "delay 150ms") {
-            println!("skipped: this kernel has no netem: {problem}");
+            testkit::skip(format!("this kernel has no netem: {problem}"));
             return;
         }
         let check = lab.hosts[0].path.examine(network).await.unwrap();
@@ -238,11 +239,12 @@ fn loss_and_delay_of_a_link_are_measured() {
 }
 
 /// `true` if this kernel has no WireGuard; then prints why the test is skipped.
+#[track_caller]
 fn without_wireguard() -> bool {
     let found = crate::tunnel::interface::wireguard::probe().unwrap();
     assert!(found || std::env::var_os("KERNEL_WIREGUARD_REQUIRED").is_none(), "it has to be here");
     if !found {
-        println!("skipped: this kernel has no WireGuard");
+        testkit::skip("this kernel has no WireGuard");
     }
     !found
 }
@@ -336,7 +338,7 @@ fn loss_and_delay_do_not_end_a_tunnel() {
         force_user_space(&mut lab.hosts[1]).await;
         let mut keepers = keepers(lab);
         if let Err(problem) = shape(lab, 1, "delay 30ms loss 10%") {
-            println!("skipped: this kernel has no netem: {problem}");
+            testkit::skip(format!("this kernel has no netem: {problem}"));
             return;
         }
         let ear = Ear::start(lab.wire());

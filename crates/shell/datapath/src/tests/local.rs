@@ -154,7 +154,7 @@ fn containers_on_an_internal_bridge_reach_each_other_beside_docker() {
         assert!(ask_in(&other, to).is_ok());
         let _wall = load(&lab.hosts[0].namespace, DOCKER);
         if ask_in(&other, to).is_ok() {
-            println!("skipped: this kernel has no br_netfilter, or it is off");
+            testkit::skip("this kernel has no br_netfilter, or it is off");
             return;
         }
         path.repair().await.unwrap();
@@ -497,7 +497,7 @@ fn a_parent_that_is_not_there_is_made_and_taken_down_again() {
             let lan = match make(&path, lan).await {
                 Ok(lan) => lan,
                 Err(fault) => {
-                    println!("skipped: {}", fault.message);
+                    testkit::skip(&fault.message);
                     continue;
                 }
             };
@@ -553,7 +553,7 @@ fn containers_on_ipvlan_share_the_parents_hardware_address() {
             let lan = match make(&path, lan).await {
                 Ok(lan) => lan,
                 Err(fault) => {
-                    println!("skipped: {}", fault.message);
+                    testkit::skip(&fault.message);
                     return;
                 }
             };

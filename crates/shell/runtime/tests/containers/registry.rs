@@ -62,7 +62,7 @@ fn with_private_registry<F: Future<Output = ()>>(test: fn(Registry) -> F) {
 fn serve<F: Future<Output = ()>>(auth: RegistryAuth, test: fn(Registry) -> F) {
     let program = Path::new("/usr/bin/docker-registry");
     if !program.exists() {
-        println!("skipped: package docker-registry is not installed");
+        testkit::skip("package docker-registry is not installed");
         return;
     }
     let dir = tempfile::tempdir().unwrap();

@@ -128,7 +128,7 @@ async fn apparmor_confines() {
     let enabled = std::fs::read_to_string("/sys/module/apparmor/parameters/enabled");
     if !enabled.is_ok_and(|text| text.starts_with('Y')) {
         assert!(std::env::var_os("APPARMOR_REQUIRED").is_none(), "it has to be here");
-        println!("skipped: this kernel has no AppArmor");
+        testkit::skip("this kernel has no AppArmor");
         return;
     }
     let host = Host::new().await;
@@ -207,7 +207,7 @@ async fn nothing_of_the_image_is_loaded() {
         b"passwd: mark\ngroup: mark\nhosts: mark\n",
     );
     let Some(library) = marking_library() else {
-        println!("skipped: there is no C compiler");
+        testkit::skip("there is no C compiler");
         return;
     };
     for dir in ["lib", "lib64", "usr/lib", "lib/x86_64-linux-gnu", "lib/aarch64-linux-gnu"] {

@@ -130,7 +130,7 @@ impl Drop for Disk {
 async fn rounds_see_all_ways(kind: &str) {
     let host = Host::new().await;
     let Some(_disk) = Disk::mount(&host, kind) else {
-        return println!("skipped: this machine cannot make and mount {kind}");
+        return testkit::skip(format!("this machine cannot make and mount {kind}"));
     };
     let mut config = with_volume(probe("a", &["scribble"]));
     // The default profile forbids io_uring.

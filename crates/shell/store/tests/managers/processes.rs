@@ -22,7 +22,9 @@ const CHILD: &str = "SHOAL_STORE_CHILD";
 /// Not a test of its own: what a child process runs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn child() {
-    let Ok(orders) = std::env::var(CHILD) else { return };
+    let Ok(orders) = std::env::var(CHILD) else {
+        return testkit::skip("it runs only as the child process of other tests");
+    };
     let mut words = orders.split(' ');
     let number: u64 = words.next().unwrap().parse().unwrap();
     let addr: SocketAddr = words.next().unwrap().parse().unwrap();

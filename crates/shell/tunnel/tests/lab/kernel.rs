@@ -8,13 +8,14 @@ use crate::interop::{Other, passes_with};
 use crate::spaces::{Echo, Node, Space, Wire, echo_tcp, inner, ping};
 
 /// `true` if the kernel has WireGuard; where it must have it, its absence is a failure.
+#[track_caller]
 fn is_there() -> bool {
     let space = Space::new();
     let made = space.tries("ip link add wg0 type wireguard");
     if let Err(problem) = &made {
         let required = std::env::var_os("KERNEL_WIREGUARD_REQUIRED").is_some();
         assert!(!required, "the kernel's WireGuard must be here: {problem}");
-        eprintln!("skipped: this kernel has no WireGuard: {}", problem.trim());
+        testkit::skip(format!("this kernel has no WireGuard: {}", problem.trim()));
     }
     made.is_ok()
 }

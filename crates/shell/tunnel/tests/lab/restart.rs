@@ -82,7 +82,9 @@ fn child(node: &Node, peer: &PeerConfig, clock: Option<&str>) -> Child {
 /// Not a test by itself: what [`child`] starts. With nothing in the environment it does nothing.
 #[test]
 fn engine_of_another_process() {
-    let Ok(spaces) = std::env::var(SPACES) else { return };
+    let Ok(spaces) = std::env::var(SPACES) else {
+        return testkit::skip("it runs only as the child process of other tests");
+    };
     let (host, inside) = spaces.split_once(' ').unwrap();
     let mut input = std::io::stdin().lock();
     let (mut own, mut peer, mut number) = ([0; 32], [0; 32], [0]);

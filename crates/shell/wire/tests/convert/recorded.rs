@@ -159,7 +159,7 @@ fn record(dir: &Path) {
 fn recorded_levels_are_read_whole() {
     if let Ok(dir) = std::env::var("SHOAL_RECORD_DIR") {
         record(Path::new(&dir));
-        return;
+        return testkit::skip("it has written a new recording instead");
     }
     let recorded = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/recorded");
     for level in 2..=FORMAT_LEVEL {

@@ -137,7 +137,7 @@ fn check(seed: u64, dir: &Path) {
 fn the_model_agrees_with_umoci() {
     if let Ok(path) = std::env::var("SHOAL_RECORD_UMOCI") {
         std::fs::write(path, record()).unwrap();
-        return;
+        return testkit::skip("it has written a new recording instead");
     }
     let recorded = include_str!("../../../tests/data/umoci.txt");
     let mut count = 0;
