@@ -5,7 +5,7 @@
 
 use crate::error::suggestion;
 use crate::fields::{Field, Form};
-use crate::node::Tag;
+use crate::node::{Budget, Tag};
 use crate::{Error, Node, Value, merge, path};
 
 /// Folders that relative paths and `~` mean.
@@ -16,8 +16,14 @@ pub(crate) struct Folders<'a> {
 }
 
 impl Folders<'_> {
-    /// `name` is the field's path, for errors.
-    pub(crate) fn convert(self, node: &mut Node, form: &Form, name: &str) -> Result<(), Error> {
+    /// `name` is the field's path, for errors. `budget` pays for what the conversion adds.
+    pub(crate) fn convert(
+        self,
+        node: &mut Node,
+        form: &Form,
+        name: &str,
+        budget: &mut Budget,
+    ) -> Result<(), Error> {
         if node.tag == Some(Tag::Reset) {
             node.value = Value::Null;
         }
@@ -25,36 +31,50 @@ impl Folders<'_> {
         match (form, &mut node.value) {
             (_, Value::Null) => Ok(()),
             (Form::Short(expand, long), _) => {
+                let before = node.weight();
                 expand(node).map_err(named)?;
-                self.convert(node, long, name)
+                budget.spend(node.weight().saturating_sub(before), &node.place)?;
+                self.convert(node, long, name, budget)
+            }
+            (Form::Many(expand, long), _) => {
+                expand(node, budget).map_err(named)?;
+                self.convert(node, long, name, budget)
             }
             (Form::Main(_, long) | Form::IntOr(long), Value::Map(_) | Value::List(_)) => {
-                self.convert(node, long, name)
+                self.convert(node, long, name, budget)
             }
             (Form::Main(key, long), scalar) => {
                 let scalar = std::mem::take(scalar);
                 node.set(key, scalar);
-                self.convert(node, long, name)
+                self.convert(node, long, name, budget)
             }
             (Form::List(item), Value::List(items)) => {
                 items.retain(|one| one.tag != Some(Tag::Reset));
                 items.iter_mut().try_for_each(|one| match one.is_given() {
-                    true => self.convert(one, item, name),
+                    true => self.convert(one, item, name, budget),
                     false => Err(named(one.error("an item is empty"))),
                 })
             }
-            (Form::Map(inner), Value::Map(map)) => (map.iter_mut())
-                .try_for_each(|(key, one)| self.convert(one, inner, &format!("{name}.{key}"))),
-            (Form::Object(fields), Value::Map(_)) => self.object(node, fields, name),
+            (Form::Map(inner), Value::Map(map)) => (map.iter_mut()).try_for_each(|(key, one)| {
+                self.convert(one, inner, &format!("{name}.{key}"), budget)
+            }),
+            (Form::Object(fields), Value::Map(_)) => self.object(node, fields, name, budget),
             _ => {
                 let wrong = || node.error(format!("{name} must be {}", expected(form, node)));
+                let before = node.text().len();
                 node.value = self.scalar(node, form).ok_or_else(wrong)?;
-                Ok(())
+                budget.spend(node.text().len().saturating_sub(before), &node.place)
             }
         }
     }
 
-    fn object(self, node: &mut Node, fields: &[Field], name: &str) -> Result<(), Error> {
+    fn object(
+        self,
+        node: &mut Node,
+        fields: &[Field],
+        name: &str,
+        budget: &mut Budget,
+    ) -> Result<(), Error> {
         let is_bind = node["type"].text() == "bind";
         for (key, one) in node.map_mut().iter_mut().filter(|(key, _)| !key.starts_with("x-")) {
             let name = if name.is_empty() { key.clone() } else { format!("{name}.{key}") };
@@ -63,7 +83,7 @@ impl Folders<'_> {
                 return Err(one.error(format!("unknown field {name}{hint}")));
             };
             let form = if is_bind && key == "source" { &Form::Path } else { &field.form };
-            self.convert(one, form, &name)?;
+            self.convert(one, form, &name, budget)?;
             merge::remove_repeats(one, field.merge);
         }
         Ok(())
@@ -128,7 +148,9 @@ fn expected(form: &Form, node: &Node) -> String {
         Form::Duration => "a duration of at least 1ms, such as 1m30s",
         Form::Mode => "a file mode, such as 0440",
         Form::List(_) => "a list",
-        Form::Map(_) | Form::Object(_) | Form::Main(..) | Form::Short(..) => "a mapping",
+        Form::Map(_) | Form::Object(_) | Form::Main(..) | Form::Short(..) | Form::Many(..) => {
+            "a mapping"
+        }
     };
     text.to_owned()
 }

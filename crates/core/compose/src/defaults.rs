@@ -4,27 +4,46 @@
 //! Invariant: defaults come after all merges, so that none overrides a file.
 
 use crate::fields::RESOURCES;
-use crate::{Environment, Node, Value, short};
+use crate::node::Budget;
+use crate::{Environment, Error, Node, Value, short};
 
 /// The defaults that depend on the folder and the variables of the service's own project.
-pub(crate) fn fill_from_scope(service: &mut Node, dir: &str, environment: &Environment) {
-    let inherit = |variables: &mut Node| {
-        for (name, one) in variables.map_mut().iter_mut().filter(|(_, one)| !one.is_given()) {
-            one.value = environment.get(name).cloned().map(Value::Text).unwrap_or_default();
-        }
-    };
-    inherit(service.entry("environment"));
+pub(crate) fn fill_from_scope(
+    service: &mut Node,
+    dir: &str,
+    environment: &Environment,
+    budget: &mut Budget,
+) -> Result<(), Error> {
+    inherit(service.entry("environment"), environment, budget)?;
     if service["build"].is_given() {
         let build = service.entry("build");
+        budget.spend(dir.len(), &build.place)?;
         build.fill("context", dir);
-        inherit(build.entry("args"));
+        inherit(build.entry("args"), environment, budget)?;
         build.entry("args").map_mut().retain(|_, one| one.is_given());
     }
+    Ok(())
 }
 
-pub(crate) fn fill_project(root: &mut Node, project: &str) {
+fn inherit(variables: &mut Node, outer: &Environment, budget: &mut Budget) -> Result<(), Error> {
+    for (name, one) in variables.map_mut().iter_mut().filter(|(_, one)| !one.is_given()) {
+        one.value = outer.get(name).cloned().map(Value::Text).unwrap_or_default();
+        budget.spend(one.text().len(), &one.place)?;
+    }
+    Ok(())
+}
+
+pub(crate) fn fill_project(
+    root: &mut Node,
+    project: &str,
+    budget: &mut Budget,
+) -> Result<(), Error> {
     root.set("name", project);
     for (name, service) in root.entry("services").map_mut() {
+        // Every hook gets a copy of the image's name.
+        let image_bytes = service["image"].text().len().max(project.len() + name.len());
+        let copies = 1 + service["pre_start"].items().len();
+        budget.spend(image_bytes.saturating_mul(copies), &service.place)?;
         fill_service(service, &format!("{project}-{name}"));
         add_dependencies(service);
     }
@@ -33,10 +52,12 @@ pub(crate) fn fill_project(root: &mut Node, project: &str) {
     }
     for kind in RESOURCES {
         for (key, one) in root.entry(kind).map_mut() {
+            budget.spend(project.len(), &one.place)?;
             let is_external = one["external"].is_set();
             one.fill("name", if is_external { key.clone() } else { format!("{project}_{key}") });
         }
     }
+    Ok(())
 }
 
 fn fill_service(service: &mut Node, built_image: &str) {

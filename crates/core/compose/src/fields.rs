@@ -7,6 +7,7 @@ mod table;
 
 pub use table::{PROJECT, SERVICE};
 
+use crate::node::Budget;
 use crate::{Error, Node, Target, Value};
 
 /// The top-level parts that services refer to, and that have a name outside the project.
@@ -48,6 +49,8 @@ pub enum Form {
     IntOr(&'static Form),
     /// A function that writes a short form out, and the long form.
     Short(fn(&mut Node) -> Result<(), Error>, &'static Form),
+    /// A short form that can stand for very many items, and pays for them before it creates them.
+    Many(fn(&mut Node, &mut Budget) -> Result<(), Error>, &'static Form),
 }
 
 /// The way a later file changes a value.
@@ -95,7 +98,10 @@ impl Form {
     #[must_use]
     pub fn long(&self) -> &Self {
         match self {
-            Self::Main(_, long) | Self::IntOr(long) | Self::Short(_, long) => long.long(),
+            Self::Main(_, long)
+            | Self::IntOr(long)
+            | Self::Short(_, long)
+            | Self::Many(_, long) => long.long(),
             form => form,
         }
     }

@@ -55,7 +55,7 @@ pub fn load(options: &Options, read: ReadFile<'_>) -> Result<Project, Error> {
         return Err(Location::of_file(first).error("the file is empty: begin with `services:`"));
     }
     check::check_shape(&root)?;
-    defaults::fill_project(&mut root, &name);
+    defaults::fill_project(&mut root, &name, &mut loader.budget)?;
     let unset = |name| format!("The \"{name}\" variable is not set. Defaulting to a blank string.");
     let warnings = loader.unset.iter().map(unset).collect();
     let (files, disabled) = (options.files.clone(), Node::default());
@@ -93,10 +93,11 @@ impl Project {
         dir: &str,
     ) -> Result<(), Error> {
         let scope = Scope { dir, environment: &self.environment };
-        let mut over = yaml::parse("", &fields.to_string(), &mut Budget::new())?.remove(0);
-        let converted = scope.folders().convert(&mut over, &SERVICE, "");
+        let mut budget = Budget::new();
+        let mut over = yaml::parse("", &fields.to_string(), &mut budget)?.remove(0);
+        let converted = scope.folders().convert(&mut over, &SERVICE, "", &mut budget);
         converted.map_err(|error| Location::default().error(error.message))?;
-        defaults::fill_from_scope(&mut over, dir, scope.environment);
+        defaults::fill_from_scope(&mut over, dir, scope.environment, &mut budget)?;
         // A volume that the files do not have is taken by its own name.
         for (kind, volume, _) in crate::project::references(&over) {
             self.root.entry(kind).entry(volume).fill("name", volume);
@@ -233,7 +234,7 @@ impl<'a> Loader<'a> {
             self.chain.pop();
         }
         for service in root.entry("services").children_mut().filter(|one| one.is_given()) {
-            defaults::fill_from_scope(service, scope.dir, scope.environment);
+            defaults::fill_from_scope(service, scope.dir, scope.environment, &mut self.budget)?;
         }
         Ok(root)
     }
@@ -243,7 +244,8 @@ impl<'a> Loader<'a> {
             return Err(own.error("a Compose file is a mapping: begin with `services:`"));
         }
         self.interpolate(&mut own, scope.environment)?;
-        scope.folders().convert(&mut own, &PROJECT, "")?;
+        // A copy of the budget stops the conversion early. The result is paid for as a whole.
+        scope.folders().convert(&mut own, &PROJECT, "", &mut self.budget.clone())?;
         self.budget.spend(own.weight(), &own.place)?;
         let mut whole = Node::default();
         for entry in own.remove("include").items() {
@@ -310,7 +312,8 @@ impl<'a> Loader<'a> {
             return Err(at.error(format!("extends: {file} has no service `{name}`{hint}")));
         };
         self.interpolate(&mut base, scope.environment)?;
-        scope.folders().convert(&mut base, &SERVICE, &format!("services.{name}"))?;
+        let path = format!("services.{name}");
+        scope.folders().convert(&mut base, &SERVICE, &path, &mut self.budget.clone())?;
         Ok(base)
     }
 

@@ -197,7 +197,8 @@ impl Node {
 
 /// Memory that one project may still take. Aliases, variables, `extends` and `include` all copy,
 /// so a short file could otherwise grow without end.
-pub(crate) struct Budget(usize);
+#[derive(Clone)]
+pub struct Budget(usize);
 
 impl Budget {
     pub(crate) const fn new() -> Self {

@@ -5,6 +5,7 @@
 
 use std::net::IpAddr;
 
+use crate::node::Budget;
 use crate::{Error, Node, Value};
 
 type Outcome = Result<(), Error>;
@@ -119,11 +120,12 @@ pub(crate) fn dependency(at: &Node) -> Node {
 }
 
 /// `{a: 1, b: [2, 3], c: null}` becomes `[a=1, b=2, b=3, c]`.
-pub(crate) fn assignments(node: &mut Node) -> Outcome {
+pub(crate) fn assignments(node: &mut Node, budget: &mut Budget) -> Outcome {
     let Value::Map(map) = &mut node.value else { return Ok(()) };
     let mut all = Vec::new();
     for (key, values) in map {
         one_or_more(values)?;
+        budget.spend(key.len().saturating_mul(values.items().len()), &values.place)?;
         all.extend((!values.is_set()).then(|| values.with(key.as_str())));
         all.extend(values.texts().map(|value| values.with(format!("{key}={value}"))));
     }
@@ -216,7 +218,7 @@ pub(crate) fn volume(node: &mut Node) -> Outcome {
     Ok(())
 }
 
-pub(crate) fn ports(node: &mut Node) -> Outcome {
+pub(crate) fn ports(node: &mut Node, budget: &mut Budget) -> Outcome {
     let Value::List(items) = &mut node.value else { return Ok(()) };
     for item in std::mem::take(items) {
         let Some(text) = item.scalar().filter(|_| item.tag.is_none()) else {
@@ -224,7 +226,13 @@ pub(crate) fn ports(node: &mut Node) -> Outcome {
             continue;
         };
         let wrong = || format!("`{text}`: write [[ADDRESS:]PUBLISHED:]TARGET[/tcp|udp|sctp]");
-        items.extend(port(&item, &text).ok_or_else(|| item.error(wrong()))?);
+        let first = items.len();
+        for long in port(&item, &text).ok_or_else(|| item.error(wrong()))? {
+            budget.spend(long.weight(), &item.place)?;
+            items.push(long);
+        }
+        // Compose sorts a range as texts, and the order is part of the hash.
+        items[first..].sort_by_cached_key(|long| long["target"].scalar());
         if items.len() > PORTS_MAX {
             return Err(item.error(format!("a service has at most {PORTS_MAX} ports")));
         }
@@ -236,7 +244,7 @@ pub(crate) fn ports(node: &mut Node) -> Outcome {
     Ok(())
 }
 
-fn port(at: &Node, text: &str) -> Option<Vec<Node>> {
+fn port<'a>(at: &'a Node, text: &'a str) -> Option<impl Iterator<Item = Node> + 'a> {
     let range = |text: &str| {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         Some(first.parse::<u16>().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
@@ -252,7 +260,7 @@ fn port(at: &Node, text: &str) -> Option<Vec<Node>> {
         return None;
     }
     let mut hosts = hosts.filter(|all| all.len() == targets.len()).into_iter().flatten();
-    let long = |target: u16| {
+    let long = move |target: u16| {
         let mut long = at.with(Value::Null);
         long.set("target", Value::Int(target.into()));
         long.set("published", hosts.next().map_or_else(|| published.into(), |one| one.to_string()));
@@ -260,10 +268,7 @@ fn port(at: &Node, text: &str) -> Option<Vec<Node>> {
         long.set("protocol", protocol.name());
         long
     };
-    let mut all: Vec<Node> = targets.map(long).collect();
-    // Compose sorts a range as texts, and the order is part of the hash.
-    all.sort_by_cached_key(|long| long["target"].scalar());
-    Some(all)
+    Some(targets.map(long))
 }
 
 const PORTS_MAX: usize = 65_535;

@@ -126,11 +126,12 @@ fn own_files_use_every_field() {
     assert_eq!(&names_of(&PROJECT) - &words, BTreeSet::new());
 }
 
+#[track_caller]
 fn public_folder() -> Option<PathBuf> {
     let folder =
         std::env::var_os("COMPOSE_FILES").map(|folder| std::fs::canonicalize(folder).unwrap());
     if folder.is_none() {
-        eprintln!("public Compose files are skipped: COMPOSE_FILES is not set");
+        testkit::skip("COMPOSE_FILES is not set");
     }
     folder
 }
@@ -187,8 +188,9 @@ fn each_field_of_the_schema_has_a_row() {
 
 #[test]
 fn random_pairs_merge_and_hash_as_the_plugin_does() {
-    let (Ok(program), Some(folder)) = (std::env::var("COMPOSE_BIN"), public_folder()) else {
-        return;
+    let Some(folder) = public_folder() else { return };
+    let Ok(program) = std::env::var("COMPOSE_BIN") else {
+        return testkit::skip("COMPOSE_BIN is not set");
     };
     let files = [public_files(&folder), public_files(CASES.as_ref())].concat();
     let (mut random, mut wrong, mut merged) = (base::IdSource::new(1), Vec::new(), 0);
@@ -261,6 +263,29 @@ fn a_short_file_cannot_grow_without_end() {
         format!("x-0: &a0 {}\n{}", "x".repeat(9_999), (1..60).map(level).collect::<String>());
     assert!(of_text(bomb.as_bytes()).unwrap_err().message.contains("64 MiB"));
     assert!(of_text("- ".repeat(9_999).as_bytes()).unwrap_err().message.contains("nested"));
+}
+
+#[test]
+fn short_forms_and_defaults_are_paid_for_before_they_are_written_out() {
+    let many = |line: &str, count| -> String {
+        (0..count).map(|at| line.replace('#', &format!("{at:03}"))).collect()
+    };
+    let long = "x".repeat(500_000);
+    let ranges = format!("services:\n{}", many("  s#: {image: a, ports: [1-65535]}\n", 400));
+    // The place shows that one of the first services was refused, not the whole document.
+    assert!((3..6).contains(&of_text(ranges.as_bytes()).unwrap_err().place.line));
+    for text in [
+        format!("services: {{a: {{extra_hosts: {{? {long} : [{}]}}}}}}", many("h#,", 200)),
+        format!("services: {{a: {{image: {long}, pre_start: [{}]}}}}", many("{user: u#},", 200)),
+        format!("name: {long}\nvolumes: {{{}}}", many("v#: ,", 200)),
+        format!("services: {{{}}}", many("s#: {image: a, environment: [LONG]},", 200)),
+    ] {
+        let mut options = options(&["/p/c.yml"], "");
+        options.environment.insert("LONG".into(), long.clone());
+        let read = |path: &str| Ok((path == "/p/c.yml").then(|| text.clone().into_bytes()));
+        let error = compose::load(&options, &read).map(drop).unwrap_err();
+        assert!(error.message.contains("64 MiB"), "{:.80}", error.message);
+    }
 }
 
 #[test]

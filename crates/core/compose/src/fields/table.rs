@@ -119,7 +119,7 @@ pub const SERVICE: Form = Object(&[
     row("pid", Text).both(Copied("HostConfig.PidMode")),
     row("pids_limit", Int).to(Copied("HostConfig.PidsLimit"), Translated),
     row("platform", Text),
-    row("ports", Short(short::ports, &List(&PORT))).merge(Unique(by_port)),
+    row("ports", Form::Many(short::ports, &List(&PORT))).merge(Unique(by_port)),
     row("privileged", Flag).both(Copied("HostConfig.Privileged")),
     row("pull_policy", Text).to(Translated, Unused),
     row("pull_refresh_after", Text).output(Never).both(REFRESH),
@@ -165,7 +165,7 @@ const BUILD: Form = Object(&[
     row("args", VARIABLES),
     row("provenance", Text),
     row("sbom", Text),
-    row("ssh", Short(short::assignments, &TEXTS)).merge(Unique(by_name)),
+    row("ssh", Form::Many(short::assignments, &TEXTS)).merge(Unique(by_name)),
     row("labels", LABELS),
     row("cache_from", TEXTS),
     row("cache_to", TEXTS),
@@ -471,7 +471,7 @@ const PATHS: Form = Short(short::one_or_more, &List(&Path));
 const COMMAND: Form = Short(short::command, &TEXTS);
 const LABELS: Form = Short(short::labels, &Map(&Text));
 const VARIABLES: Form = Short(short::pairs, &Map(&Text));
-const HOSTS: Form = Short(short::assignments, &List(&Short(short::host, &Text)));
+const HOSTS: Form = Form::Many(short::assignments, &List(&Short(short::host, &Text)));
 const FILES: Form = List(&Main("source", &FILE));
 const DEVICE_REQUESTS: Form = List(&Short(short::device_request, &DEVICE_REQUEST));
 const ULIMITS: Form =
