@@ -53,8 +53,8 @@ pub struct Checks {
 
 #[derive(Clone, Debug, Default)]
 struct Config {
-    skipped: Vec<String>,
-    experimental: Vec<String>,
+    skipped: BTreeSet<String>,
+    experimental: BTreeSet<String>,
     is_error: bool,
 }
 
@@ -107,7 +107,7 @@ impl Checks {
     }
 
     pub(crate) fn warn(&mut self, rule: Rule, lines: Lines, message: impl Into<String>) {
-        let names = |list: &[String]| list.iter().any(|name| name == "all" || *name == rule.name());
+        let names = |list: &BTreeSet<String>| list.contains("all") || list.contains(&rule.name());
         let mut configs = self.local.get(&lines.first).into_iter().chain([&self.config]);
         let is_on = match rule {
             Rule::InvalidDefinitionDescription => configs.any(|config| names(&config.experimental)),

@@ -66,5 +66,11 @@ pub(crate) fn suggestion<'a>(
     nearest.map(|(_, other)| format!(" (did you mean {sign}{other}?)")).unwrap_or_default()
 }
 
+/// The most steps that [`suggestion`] takes.
+pub(crate) fn suggestion_steps<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> usize {
+    let length = |word: &str| word.len().min(WORD_BYTES_MAX);
+    known.into_iter().map(|other| 1 + length(word) * length(other)).sum()
+}
+
 /// The distance of two words takes the product of their lengths.
 const WORD_BYTES_MAX: usize = 64;

@@ -7,11 +7,15 @@ use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::str::Chars;
 
+use crate::budget::{BYTES_PER_STEP, Budget, ITEM_STEPS};
 use crate::glob::Glob;
 
 /// Variables in the order of their first definition.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Variables(Vec<(String, String)>);
+#[derive(Clone, Debug)]
+pub(crate) struct Variables {
+    pairs: Vec<(String, String)>,
+    budget: Budget,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Style {
@@ -23,22 +27,30 @@ pub(crate) enum Style {
 }
 
 impl Variables {
-    pub(crate) fn of(entries: &[String]) -> Self {
+    pub(crate) fn of(entries: &[String], budget: &Budget) -> Self {
         let pairs = entries.iter().map(|entry| entry.split_once('=').unwrap_or((entry, "")));
-        Self(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+        let pairs = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        Self { pairs, budget: budget.clone() }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
-        self.0.iter().rfind(|(known, _)| known == name).map(|(_, value)| value.as_str())
+        let value = self.pairs.iter().rfind(|(known, _)| known == name).map(|(_, value)| &**value);
+        self.budget.record(self.search_steps(name) + value.map_or(0, str::len) / BYTES_PER_STEP);
+        value
+    }
+
+    fn search_steps(&self, name: &str) -> usize {
+        self.pairs.len() * (1 + name.len() / 64)
     }
 
     pub(crate) fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
-        match self.0.iter_mut().rfind(|(known, _)| known == name) {
+        self.budget.spend(self.search_steps(name) + value.len() / BYTES_PER_STEP)?;
+        match self.pairs.iter_mut().rfind(|(known, _)| known == name) {
             Some((_, old)) => value.clone_into(old),
-            None => self.0.push((name.to_owned(), value.to_owned())),
+            None => self.pairs.push((name.to_owned(), value.to_owned())),
         }
-        let bytes: usize = self.0.iter().map(|(name, value)| name.len() + value.len()).sum();
-        if self.0.len() > VARIABLES_MAX || bytes > ENV_BYTES_MAX {
+        let bytes: usize = self.pairs.iter().map(|(name, value)| name.len() + value.len()).sum();
+        if self.pairs.len() > VARIABLES_MAX || bytes > ENV_BYTES_MAX {
             return Err(format!(
                 "more than {VARIABLES_MAX} variables, or {ENV_BYTES_MAX} bytes of them"
             ));
@@ -47,11 +59,11 @@ impl Variables {
     }
 
     pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        self.0.iter().map(|(name, _)| name.as_str())
+        self.pairs.iter().map(|(name, _)| name.as_str())
     }
 
     pub(crate) fn entries(&self) -> Vec<String> {
-        self.0.iter().map(|(name, value)| format!("{name}={value}")).collect()
+        self.pairs.iter().map(|(name, value)| format!("{name}={value}")).collect()
     }
 
     /// Adds the names of all variables that the text asks for to `used`.
@@ -61,6 +73,7 @@ impl Variables {
         (style, escape): (Style, char),
         used: &mut BTreeSet<String>,
     ) -> Result<String, String> {
+        self.budget.record(text.len());
         let mut lexer =
             Lexer { rest: text.chars().peekable(), variables: self, style, escape, used, depth: 0 };
         let keeps_escapes = style == Style::Display;
@@ -99,6 +112,7 @@ struct Lexer<'a> {
 
 impl Lexer<'_> {
     fn until(&mut self, end: Option<char>, keeps_escapes: bool) -> Result<String, String> {
+        self.variables.budget.spend(ITEM_STEPS)?;
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             return Err("it is nested too deeply".into());
@@ -152,6 +166,7 @@ impl Lexer<'_> {
         }
         self.used.extend((!is_braced || self.rest.peek().is_some()).then(|| name.clone()));
         let value = self.variables.get(&name);
+        self.variables.budget.spend(ITEM_STEPS)?;
         if is_braced && self.rest.next_if_eq(&'}').is_none() {
             return self.modified(&name, value);
         }
@@ -196,9 +211,12 @@ impl Lexer<'_> {
         let is_doubled = self.rest.next_if_eq(&modifier).is_some();
         let pattern = self.until(Some(if modifier == '/' { '/' } else { '}' }), true)?;
         let starts = if modifier == '/' && pattern.contains('*') { value.len() } else { 1 };
-        if pattern.len().saturating_mul(value.len()).saturating_mul(starts) > MATCH_STEPS_MAX {
+        let steps = pattern.len().saturating_mul(value.len()).saturating_mul(starts);
+        if steps > MATCH_STEPS_MAX {
             return Err("the value is too long for this pattern".into());
         }
+        // A replacement starts a new scan at every character.
+        self.variables.budget.spend(steps + pattern.len() + value.len() * ITEM_STEPS)?;
         let glob = Glob::of_value(&pattern);
         let pick =
             |ends: Vec<usize>| *if is_doubled { ends.last() } else { ends.first() }.unwrap_or(&0);
@@ -206,12 +224,12 @@ impl Lexer<'_> {
             '#' => value[pick(glob.scan(value.chars()).ends)..].to_owned(),
             '%' => value[..value.len() - pick(glob.reversed().scan(value.chars().rev()).ends)]
                 .to_owned(),
-            _ => replace(
-                value,
-                &glob,
-                &self.until(Some('}'), true)?,
-                if is_doubled { usize::MAX } else { 1 },
-            ),
+            _ => {
+                let with = self.until(Some('}'), true)?;
+                let result = replace(value, &glob, &with, if is_doubled { usize::MAX } else { 1 });
+                self.variables.budget.spend(result.len() / BYTES_PER_STEP)?;
+                result
+            }
         })
     }
 }

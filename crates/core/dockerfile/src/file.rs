@@ -143,6 +143,11 @@ pub(crate) fn description<'a>(line: &'a Line, name: &str) -> &'a str {
     all.find(|(first, _)| *first == name).map_or("", |(_, rest)| rest)
 }
 
+/// The most steps that [`description`] takes.
+pub(crate) fn description_steps(line: &Line) -> usize {
+    line.comments.iter().map(|comment| 1 + comment.len()).sum()
+}
+
 fn check_instruction(Instruction { keyword, command, line }: &Instruction, checks: &mut Checks) {
     for config in line.comments.iter().filter_map(|comment| comment.strip_prefix("check=")) {
         checks.configure_line(line.lines, config);
@@ -185,7 +190,8 @@ fn check_instruction(Instruction { keyword, command, line }: &Instruction, check
         _ => {}
     }
     if let (Some(name), Some(comment)) = (defined.first(), line.comments.last())
-        && !defined.iter().any(|name| *name == first_word(comment).0)
+        && let (subject, _) = first_word(comment)
+        && !defined.iter().any(|name| *name == subject)
     {
         let message =
             format!("Comment for {keyword} should follow the format: `# {name} <description>`");

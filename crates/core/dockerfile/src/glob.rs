@@ -76,6 +76,17 @@ impl Glob {
         self
     }
 
+    /// The most steps that a scan of a text of this length takes.
+    pub(crate) fn scan_steps(&self, text_bytes: usize) -> usize {
+        let steps_of = |token: &Token| match token {
+            Token::One(Class::Set { ranges, .. }) => ranges.len(),
+            _ => 1,
+        };
+        let has_star = self.0.iter().any(|token| matches!(token, Token::Many(_)));
+        let steps: usize = self.0.iter().map(steps_of).sum();
+        steps.saturating_mul(if has_star { text_bytes } else { 1 })
+    }
+
     #[must_use]
     pub fn matches(&self, text: &str) -> bool {
         self.scan(text.chars()).ends.last() == Some(&text.len())

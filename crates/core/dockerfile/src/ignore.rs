@@ -5,6 +5,7 @@
 
 use base::path::clean;
 
+use crate::budget::ITEM_STEPS;
 use crate::glob::Glob;
 
 /// Patterns, each with `true` for an exception.
@@ -33,6 +34,11 @@ impl Patterns {
             Ok((Glob::of_path(&clean(path.unwrap_or(pattern)))?, path.is_some()))
         };
         patterns.iter().map(one).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// The most steps that matching a path of this length takes.
+    pub(crate) fn match_steps(&self, path_bytes: usize) -> usize {
+        self.0.iter().map(|(glob, _)| ITEM_STEPS + glob.scan_steps(path_bytes)).sum()
     }
 
     /// `path` is clean and relative.

@@ -4,6 +4,7 @@
 //! Does not know: files, layers, registries, protobuf. It asks for the facts that it needs.
 //! Invariant: results and messages are BuildKit's, as recorded in `tests/builds/dockerfiles`.
 
+mod budget;
 mod check;
 mod error;
 mod expand;
@@ -23,6 +24,7 @@ pub mod report;
 mod scope;
 mod setting;
 
+pub use budget::Budget;
 pub use check::{Checks, Rule, Warning};
 pub use error::{Error, Lines};
 pub use file::{Dockerfile, FILE_BYTES_MAX};
@@ -31,5 +33,5 @@ pub use ignore::{Patterns, parse_ignore_file};
 pub use mode::Mode;
 pub use planner::{BaseImage, Decision, Facts, ImageRequest, Options, Stages, decide};
 pub use platform::Platform;
-pub use remote::{GitSource, is_url, redacted};
+pub use remote::{GitSource, is_url, redacted, split_login};
 pub use scope::apply_changes;

@@ -16,6 +16,7 @@ use types::ImageName;
 
 use self::globals::Globals;
 use self::stage::StageState;
+use crate::budget::{Budget, ITEM_STEPS, copy_steps};
 use crate::check::{Checks, Rule};
 use crate::error::{Error, Lines, suggestion};
 use crate::plan::{CONTEXT, Plan, Selection, Step, StepNumber, Work};
@@ -74,6 +75,8 @@ pub enum Decision {
     Plan(Box<Plan>),
 }
 
+/// All calls for one build share one `budget`.
+///
 /// # Errors
 /// The first one in a stage that is planned.
 pub fn decide(
@@ -81,15 +84,18 @@ pub fn decide(
     options: &Options,
     facts: &Facts,
     checks: &mut Checks,
+    budget: &Budget,
 ) -> Result<Decision, Error> {
     let target = find_target(file, &options.target)?;
-    let globals = Globals::new(file, options, target, checks)?;
+    let globals = Globals::new(file, options, target, checks, budget)?;
     let (plan, needed, done, open, sources) = Default::default();
     let mut planner = Planner {
         file,
         options,
         facts,
         globals,
+        budget,
+        ignore_steps_left: IGNORE_STEPS_MAX,
         checks: checks.clone(),
         plan,
         needed,
@@ -104,11 +110,13 @@ pub fn decide(
         .try_for_each(|at| planner.stage(at).map(drop))
         .and_then(|()| planner.stage(target));
     // Errors and warnings may come from the empty configuration that stood in for an image.
-    if !planner.needed.is_empty() {
+    if !planner.needed.is_empty() && !budget.is_spent() {
         return Ok(Decision::Need(planner.needed));
     }
     *checks = planner.checks;
     let StageState { mut scope, mut image, history, step, .. } = last?;
+    // Some callers ignore a failed expansion, so the plan is only whole if steps are left.
+    budget.spend(0)?;
     scope.extend("Labels", options.labels.iter().map(|(name, value)| (name, json!(value))));
     image["config"] = scope.config.into();
     Ok(Decision::Plan(Box::new(Plan {
@@ -135,6 +143,9 @@ struct Planner<'a> {
     options: &'a Options,
     facts: &'a Facts,
     globals: Globals,
+    budget: &'a Budget,
+    /// The check for ignored sources only warns, so it stops when it gets too expensive.
+    ignore_steps_left: usize,
     checks: Checks,
     plan: Plan,
     needed: BTreeMap<ImageRequest, Lines>,
@@ -182,9 +193,10 @@ impl Planner<'_> {
             return Ok(self.context(CONTEXT));
         }
         let stages = &self.file.stages;
+        self.budget.spend(stages.len() + from.len() + self.options.contexts.len() * ITEM_STEPS)?;
+        let name = from.to_lowercase();
         let by_number = from.parse().ok().filter(|number| *number < stages.len());
-        let found = by_number
-            .or_else(|| stages.iter().rposition(|stage| stage.name == from.to_lowercase()));
+        let found = by_number.or_else(|| stages.iter().rposition(|stage| stage.name == name));
         let platform = &self.options.target_platform;
         let Some(stage) = found else { return Ok(self.origin(from, platform, lines)?.step) };
         if self.named_context(&stages[stage].name).is_some() {
@@ -200,7 +212,10 @@ impl Planner<'_> {
                  {own:?}"
             )));
         }
-        Ok(self.stage(stage)?.step)
+        match self.done.get(&stage) {
+            Some(done) => Ok(done.step),
+            None => Ok(self.stage(stage)?.step),
+        }
     }
 
     /// The key of the named context that replaces a stage or an image.
@@ -228,6 +243,7 @@ impl Planner<'_> {
             self.needed.entry(request).or_insert(lines);
             return Ok(Origin { step: SCRATCH, image: None });
         };
+        self.budget.spend(copy_steps(&document, 1))?;
         let actual = Platform::of_image(&document);
         if !actual.is_like(platform) {
             let message = format!(
@@ -280,4 +296,5 @@ fn whole_name(name: &str) -> Result<String, String> {
     })
 }
 
+const IGNORE_STEPS_MAX: usize = 1 << 23;
 const SCRATCH: StepNumber = 0;

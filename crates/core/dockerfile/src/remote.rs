@@ -23,15 +23,42 @@ pub fn is_url(text: &str) -> bool {
     text.starts_with("http://") || text.starts_with("https://")
 }
 
-/// The text without the passwords of its URLs.
+/// The text with the logins of its URLs masked.
 #[must_use]
 pub fn redacted(text: &str) -> String {
-    let word = |word: &str| {
-        let (scheme, rest) = word.split_once("://")?;
+    let mut parts = text.split("://");
+    let mut result = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let is_ssh = result.ends_with("ssh");
+        result.push_str("://");
+        let authority = part.split(|c: char| c == '/' || c.is_whitespace()).next();
+        match authority.and_then(|authority| authority.rsplit_once('@')) {
+            // Over HTTP the user name alone can be a token. Over SSH it is no secret.
+            Some((login, _)) if !is_ssh || login.contains(':') => {
+                result.push_str("xxxxx");
+                result.push_str(&part[login.len()..]);
+            }
+            _ => result.push_str(part),
+        }
+    }
+    result
+}
+
+/// Splits a git remote into the URL without secrets and the `USER[:PASSWORD]` that it had, which
+/// is still percent-encoded. An SSH remote keeps its user name.
+#[must_use]
+pub fn split_login(remote: &str) -> (String, Option<&str>) {
+    let parts = remote.split_once("://").and_then(|(scheme, rest)| {
         let (login, _) = rest.split('/').next()?.rsplit_once('@')?;
-        (scheme != "ssh").then(|| format!("{scheme}://xxxxx{}", &rest[login.len()..]))
-    };
-    text.split_inclusive(' ').map(|one| word(one).unwrap_or_else(|| one.to_owned())).collect()
+        Some((scheme, login, &rest[login.len() + 1..]))
+    });
+    match parts {
+        None => (remote.to_owned(), None),
+        Some(("ssh", login, rest)) => {
+            (format!("ssh://{}@{rest}", login.split(':').next().unwrap_or_default()), None)
+        }
+        Some((scheme, login, rest)) => (format!("{scheme}://{rest}"), Some(login)),
+    }
 }
 
 impl GitSource {

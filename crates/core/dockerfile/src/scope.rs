@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
+use crate::budget::{BYTES_PER_STEP, Budget, copy_steps};
 use crate::check::Rule;
 use crate::expand::{Style, Variables};
 use crate::instruction::{Command, Instruction};
@@ -30,6 +31,7 @@ pub(crate) struct Scope {
     pub(crate) findings: Vec<(Rule, String)>,
     escape: char,
     expanded_bytes: usize,
+    budget: Budget,
 }
 
 /// Applies the `--change` instructions of `commit` and `import` to an image's `config` object.
@@ -37,7 +39,7 @@ pub(crate) struct Scope {
 /// # Errors
 /// One is malformed, or would need a build.
 pub fn apply_changes(config: &mut Map<String, Value>, changes: &[String]) -> Result<(), String> {
-    let mut scope = Scope::new(config.clone(), '\\');
+    let mut scope = Scope::new(config.clone(), '\\', &Budget::default());
     let lines = lines::split(&changes.join("\n"), &Directives::default());
     for line in lines.map_err(|error| error.message)? {
         let word = first_word(&line.text).0;
@@ -46,7 +48,10 @@ pub fn apply_changes(config: &mut Map<String, Value>, changes: &[String]) -> Res
             return Err(refusal);
         }
         match Instruction::parse(line, '\\').map_err(|error| error.message)?.command {
-            Command::Setting(setting) => scope.apply(&setting)?,
+            Command::Setting(setting) => {
+                scope.pay_for_instruction()?;
+                scope.apply(&setting)?
+            }
             _ => return Err(refusal),
         };
     }
@@ -55,18 +60,18 @@ pub fn apply_changes(config: &mut Map<String, Value>, changes: &[String]) -> Res
 }
 
 impl Scope {
-    pub(crate) fn new(config: Map<String, Value>, escape: char) -> Self {
-        let (variables, undefined, findings) = Default::default();
+    pub(crate) fn new(config: Map<String, Value>, escape: char, budget: &Budget) -> Self {
         let mut scope = Self {
             config,
-            variables,
+            variables: Variables::of(&[], budget),
             has_own_command: false,
-            undefined,
-            findings,
+            undefined: BTreeSet::new(),
+            findings: Vec::new(),
             escape,
             expanded_bytes: 0,
+            budget: budget.clone(),
         };
-        scope.variables = Variables::of(&scope.list("Env"));
+        scope.variables = Variables::of(&scope.list("Env"), budget);
         scope
     }
 
@@ -86,11 +91,19 @@ impl Scope {
 
     /// Counts text that a stage makes: a short file can name long values very often.
     pub(crate) fn charge(&mut self, bytes: usize) -> Result<(), String> {
+        self.budget.spend(bytes / BYTES_PER_STEP)?;
         self.expanded_bytes += bytes;
         match self.expanded_bytes > EXPANDED_BYTES_MAX {
             true => Err(format!("the instructions expand to more than {EXPANDED_BYTES_MAX} bytes")),
             false => Ok(()),
         }
+    }
+
+    /// Pays for the parts of the configuration that an instruction may copy.
+    pub(crate) fn pay_for_instruction(&self) -> Result<(), String> {
+        let lists = ["Env", "OnBuild", "Shell"].iter().filter_map(|key| self.config.get(*key));
+        let steps: usize = lists.map(|list| copy_steps(list, BYTES_PER_STEP)).sum();
+        self.budget.spend(steps + self.text("User").len())
     }
 
     pub(crate) fn expanded_bytes(&self) -> usize {
@@ -108,6 +121,7 @@ impl Scope {
 
     /// A path as seen from the working directory.
     pub(crate) fn absolute(&self, path: &str) -> String {
+        self.budget.record(self.text("WorkingDir").len());
         base::path::clean(&base::path::join(&format!("/{}", self.text("WorkingDir")), path))
     }
 
@@ -122,7 +136,7 @@ impl Scope {
     }
 
     pub(crate) fn set_env(&mut self, pairs: &[(String, String)]) -> Result<(), String> {
-        let mut env = Variables::of(&self.list("Env"));
+        let mut env = Variables::of(&self.list("Env"), &self.budget);
         for (name, value) in pairs {
             env.set(name, value)?;
             self.variables.set(name, value)?;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use buildkit::Failure;
 use dockerfile::plan::Plan;
 use dockerfile::report::{self, Source};
-use dockerfile::{Checks, Decision, Dockerfile, Error, Facts, Patterns};
+use dockerfile::{Budget, Checks, Decision, Dockerfile, Error, Facts, Patterns, redacted};
 use futures::TryFutureExt;
 use futures::future::try_join_all;
 
@@ -26,6 +26,15 @@ pub enum Pace {
     InOrder,
 }
 
+/// Stops the planner's thread when the build is dropped, for example because the client has left.
+struct CancelOnDrop(Budget);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.cancel();
+    }
+}
+
 impl Build<'_> {
     pub(crate) async fn solve(self, upload: Option<Upload>, pace: Pace) -> Result<Outcome> {
         let options = Options::parse(self.job, &self.builder.platform)?;
@@ -38,9 +47,11 @@ impl Build<'_> {
         let _running = self.cache().begin_build();
         let (contexts, source, vertex) =
             Contexts::open(self, &options.plan.contexts, upload).await?;
-        let (source, mut checks) = (Arc::new(source), Checks::default());
-        let placed = |error: Error| Failure::new(error.message).at(&source, error.lines);
+        let mut checks = Checks::default();
         let file = Dockerfile::parse(&source.text, &options.plan.args, &mut checks).map(Arc::new);
+        // Errors and warnings quote the source, and end up in the logs of CI systems.
+        let source = Arc::new(Source { text: redacted(&source.text), ..source });
+        let placed = |error: Error| Failure::new(redacted(&error.message)).at(&source, error.lines);
         let call = self.job.attr("requestid");
         match call {
             "" | "frontend.lint" | "frontend.outline" => {}
@@ -83,10 +94,12 @@ impl Build<'_> {
         checks: &mut Checks,
     ) -> std::result::Result<Box<Plan>, Error> {
         let mut facts = Facts { ignored: Patterns::new(&contexts.ignored)?, ..Facts::default() };
+        let planning = CancelOnDrop(Budget::default());
         while facts.images.len() <= IMAGES_MAX {
             let mut own = (Arc::clone(file), options.plan.clone(), facts.clone(), checks.clone());
+            let budget = planning.0.clone();
             let decided = blocking(move || {
-                Ok((dockerfile::decide(&own.0, &own.1, &own.2, &mut own.3), own.3))
+                Ok((dockerfile::decide(&own.0, &own.1, &own.2, &mut own.3, &budget), own.3))
             });
             let (decision, warned) = decided.await.map_err(|failure| failure.message)?;
             *checks = warned;

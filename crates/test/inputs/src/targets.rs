@@ -115,8 +115,9 @@ fn dockerfile(bytes: &[u8]) {
     else {
         return;
     };
+    let facts = Facts { ignored, ..Facts::default() };
     if let Ok(Decision::Plan(plan)) =
-        decide(&file, &options, &Facts { ignored, ..Facts::default() }, &mut checks)
+        decide(&file, &options, &facts, &mut checks, &dockerfile::Budget::default())
     {
         for (at, step) in plan.steps.iter().enumerate() {
             assert!(step.work.inputs().iter().all(|input| *input < at));

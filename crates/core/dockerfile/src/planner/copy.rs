@@ -5,6 +5,7 @@
 use base::path::clean;
 
 use super::{Planner, StageState};
+use crate::budget::ITEM_STEPS;
 use crate::check::Rule;
 use crate::error::{Error, Lines};
 use crate::expand::Style;
@@ -35,7 +36,9 @@ impl Planner<'_> {
             shown.extend((!value.is_empty()).then(|| format!("--{flag}={value}")));
         }
         let mut sources = Vec::new();
+        let exclude_steps: usize = args.exclude.iter().map(|one| ITEM_STEPS + one.len()).sum();
         for source in &args.sources {
+            self.budget.spend(ITEM_STEPS + exclude_steps)?;
             let selection = match remote(source, &args)? {
                 Some(_) if keyword == "COPY" => {
                     let kind = if is_url(source) { "URL" } else { "git ref" };
@@ -87,7 +90,7 @@ impl Planner<'_> {
         if args.from.is_empty()
             && !relative.is_empty()
             && !has_wildcard(relative)
-            && self.facts.ignored.excludes_tree(relative)
+            && self.is_ignored(relative)
         {
             let verb = if keyword == "ADD" { "Add" } else { "Copy" };
             let message =
@@ -102,6 +105,16 @@ impl Planner<'_> {
         }
         selection.wildcards = has_wildcard(&selection.path);
         Ok(selection)
+    }
+
+    fn is_ignored(&mut self, path: &str) -> bool {
+        if self.ignore_steps_left == 0 {
+            return false;
+        }
+        let steps = self.facts.ignored.match_steps(path.len()).min(self.ignore_steps_left);
+        self.ignore_steps_left -= steps;
+        self.budget.record(steps);
+        self.ignore_steps_left > 0 && self.facts.ignored.excludes_tree(path)
     }
 }
 

@@ -7,15 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Options;
+use crate::budget::{Budget, ITEM_STEPS};
 use crate::check::{Checks, Rule};
-use crate::error::{Error, suggestion};
+use crate::error::{Error, suggestion, suggestion_steps};
 use crate::expand::{Style, Variables};
-use crate::file::{Stage, description};
+use crate::file::{Stage, description, description_steps};
 use crate::instruction::Command;
 use crate::plan::Argument;
 use crate::{Dockerfile, Platform};
 
-#[derive(Default)]
 pub(super) struct Globals {
     pub(super) variables: Variables,
     pub(super) arguments: BTreeMap<String, Argument>,
@@ -23,6 +23,7 @@ pub(super) struct Globals {
     pub(super) bases: Vec<Base>,
     /// The variables as they would be without `--build-arg`.
     defaults: Variables,
+    budget: Budget,
 }
 
 #[derive(Clone)]
@@ -39,8 +40,15 @@ impl Globals {
         options: &Options,
         target: usize,
         checks: &mut Checks,
+        budget: &Budget,
     ) -> Result<Self, Error> {
-        let mut globals = Self::default();
+        let mut globals = Self {
+            variables: Variables::of(&[], budget),
+            arguments: BTreeMap::new(),
+            bases: Vec::new(),
+            defaults: Variables::of(&[], budget),
+            budget: budget.clone(),
+        };
         for (name, value) in predefined(options, &file.stages[target].name) {
             globals.variables.set(&name, options.args.get(&name).unwrap_or(&value))?;
             globals.defaults.set(&name, &value)?;
@@ -50,6 +58,8 @@ impl Globals {
                 continue;
             };
             for (name, default) in args {
+                let paid = budget.spend(ITEM_STEPS + description_steps(&instruction.line));
+                paid.map_err(|problem| lines.error(problem))?;
                 checks.check_secret_name("ARG", name, lines);
                 let defined = globals.define(name, default.as_deref(), options, file.escape);
                 defined.map_err(|problem| lines.error(problem))?;
@@ -105,6 +115,7 @@ impl Globals {
         let is_known =
             |name: &str| self.variables.get(name).is_some() || self.arguments.contains_key(name);
         for name in used.iter().filter(|name| !is_known(name)) {
+            self.budget.spend(suggestion_steps(name, self.variables.names()))?;
             let hint = suggestion(name, "", self.variables.names());
             warn(Rule::UndefinedArgInFrom, format!("FROM argument '{name}' is not declared{hint}"));
         }

@@ -10,10 +10,11 @@ use serde_json::{Value, json};
 
 use super::{Origin, Planner, SCRATCH, Stages};
 use crate::Platform;
+use crate::budget::{BYTES_PER_STEP, ITEM_STEPS, copy_steps};
 use crate::check::Rule;
-use crate::error::{Error, Lines, suggestion};
+use crate::error::{Error, Lines, suggestion, suggestion_steps};
 use crate::expand::Style;
-use crate::file::description;
+use crate::file::{description, description_steps};
 use crate::instruction::{Command, Instruction};
 use crate::lines::first_word;
 use crate::plan::{Argument, Change, Copy, HistoryEntry, StepNumber, Work};
@@ -56,8 +57,13 @@ impl Planner<'_> {
         }
         self.open.insert(number, lines);
         let mut state = self.begin(number).map_err(|error| error.at(lines))?;
+        // The stage has searched the others, and keeps a copy of the configuration it inherits.
+        let inherited: usize = state.scope.config.values().map(|one| copy_steps(one, 1)).sum();
+        let lists = self.done.len() + self.globals.arguments.len() + state.args.len() * ITEM_STEPS;
+        let steps = number + lists + inherited + copy_steps(&state.image, 1);
+        self.budget.spend(steps).map_err(|problem| lines.error(problem))?;
         if self.named_context(&stage.name).is_none() {
-            self.plan.instructions.push((stage.line.text.clone(), Some(state.step)));
+            self.plan.instructions.push((redacted(&stage.line.text), Some(state.step)));
             for instruction in
                 take_triggers(&mut state.scope, lines)?.iter().chain(&stage.instructions)
             {
@@ -75,9 +81,8 @@ impl Planner<'_> {
         let used = self.globals.arguments.iter().filter(|(name, _)| base.used.contains(*name));
         self.plan.arguments.extend(used.map(|(name, argument)| (name.clone(), argument.clone())));
         let is_replaced = self.named_context(&stage.name).is_some();
-        let parent = self.file.stages[..number]
-            .iter()
-            .rposition(|other| other.name == base.name.to_lowercase());
+        let base_name = base.name.to_lowercase();
+        let parent = self.file.stages[..number].iter().rposition(|other| other.name == base_name);
         let (steps, singles) = Default::default();
         if let Some(parent) = parent.filter(|_| !is_replaced) {
             let mut state = StageState { number, steps, singles, ..self.stage(parent)? };
@@ -87,8 +92,11 @@ impl Planner<'_> {
         let name = if is_replaced { &stage.name } else { &base.name };
         let Origin { step, image } = self.origin(name, &base.platform, stage.line.lines)?;
         let image = image.unwrap_or_else(|| empty_image(&base.platform));
-        let mut scope =
-            Scope::new(image["config"].as_object().cloned().unwrap_or_default(), self.file.escape);
+        let mut scope = Scope::new(
+            image["config"].as_object().cloned().unwrap_or_default(),
+            self.file.escape,
+            self.budget,
+        );
         if scope.variables.get("PATH").is_none() {
             scope.set_env(&[("PATH".into(), DEFAULT_PATH.into())])?;
         }
@@ -136,6 +144,11 @@ impl Planner<'_> {
         let Instruction { keyword, command, line } = instruction;
         self.open.insert(state.number, line.lines);
         let known: Vec<String> = state.scope.variables.names().map(str::to_owned).collect();
+        let name_bytes = self.file.stages[state.number].name.len();
+        let known_steps: usize =
+            known.iter().map(|name| ITEM_STEPS + name.len() / BYTES_PER_STEP).sum();
+        self.budget.record(line.text.len() + name_bytes + known_steps);
+        state.scope.pay_for_instruction().map_err(|problem| line.lines.error(problem))?;
         let outcome = match command {
             Command::From(_) => Err("FROM isn't allowed as an ONBUILD trigger".into()),
             Command::Arg(args) => self.args(state, instruction, args).map(|shown| (shown, None)),
@@ -162,7 +175,7 @@ impl Planner<'_> {
                 .history
                 .push(HistoryEntry { created_by: format!("{keyword} {shown}"), has_layer });
         }
-        self.plan.instructions.push((line.text.clone(), has_layer.then_some(state.step)));
+        self.plan.instructions.push((redacted(&line.text), has_layer.then_some(state.step)));
         Ok(())
     }
 
@@ -181,7 +194,11 @@ impl Planner<'_> {
     /// Takes the scope's findings; `known` are the variables from before the instruction.
     fn report(&mut self, state: &mut StageState, known: &[String], lines: Lines) {
         for name in std::mem::take(&mut state.scope.undefined) {
-            if !state.args.contains(&name) && !self.checks.is_full() {
+            if self.checks.is_full() || self.budget.spend(state.args.len()).is_err() {
+                break;
+            }
+            if !state.args.contains(&name) {
+                self.budget.record(suggestion_steps(&name, known.iter().map(String::as_str)));
                 let hint = suggestion(&name, "$", known.iter().map(String::as_str));
                 self.checks.warn(
                     Rule::UndefinedVar,
@@ -203,6 +220,7 @@ impl Planner<'_> {
     ) -> Result<String, Error> {
         let mut shown = Vec::new();
         for (name, default) in args {
+            self.budget.spend(ITEM_STEPS + description_steps(line))?;
             self.checks.check_secret_name("ARG", name, line.lines);
             let value = match (self.options.args.get(name), default) {
                 (Some(given), _) => Some(given.clone()),

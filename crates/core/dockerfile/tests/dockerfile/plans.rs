@@ -2,12 +2,22 @@
 
 use dockerfile::plan::{Plan, Work};
 use dockerfile::{
-    BaseImage, Checks, Decision, Dockerfile, Error, Facts, GitSource, Options, Platform, decide,
+    BaseImage, Budget, Checks, Decision, Dockerfile, Error, Facts, GitSource, Options, Platform,
+    decide, redacted, split_login,
 };
 use serde_json::json;
 
 /// The image `arm` is of another platform, and `trigger` copies from one more image.
 fn plan_with(text: &str, args: &[(&str, &str)], checks: &mut Checks) -> Result<Plan, Error> {
+    plan_within(text, args, checks, &Budget::default())
+}
+
+fn plan_within(
+    text: &str,
+    args: &[(&str, &str)],
+    checks: &mut Checks,
+    budget: &Budget,
+) -> Result<Plan, Error> {
     let platform = Platform::parse("linux/amd64", &Platform::default())?;
     let args = args.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
     let options = Options {
@@ -18,7 +28,7 @@ fn plan_with(text: &str, args: &[(&str, &str)], checks: &mut Checks) -> Result<P
     };
     let (file, mut facts) = (Dockerfile::parse(text, &options.args, checks)?, Facts::default());
     loop {
-        let needed = match decide(&file, &options, &facts, checks)? {
+        let needed = match decide(&file, &options, &facts, checks, budget)? {
             Decision::Plan(plan) => return Ok(*plan),
             Decision::Need(needed) => needed,
         };
@@ -124,7 +134,58 @@ fn remote_sources_are_told_apart_and_keep_their_passwords() {
     let plan = plan("FROM a\nADD https://me:hidden@h/..%2F..%2Fa%20b?c /").unwrap();
     assert!(matches!(&plan.steps[2].work, Work::Download { name, .. } if name == "a b"));
     assert!(
-        !format!("{:?}{}{}", plan.history, plan.steps[2].name, plan.steps[3].name)
-            .contains("hidden")
+        !format!(
+            "{:?}{:?}{}{}",
+            plan.instructions, plan.history, plan.steps[2].name, plan.steps[3].name
+        )
+        .contains("hidden")
     );
+}
+
+#[test]
+fn logins_are_masked_and_split_from_remotes() {
+    let text = "a\thttp://me:p@w@h/x\n[\"https://token@h/\",\"ssh://git:pw@h/\"] ssh://git@h/a@b";
+    let masked = "a\thttp://xxxxx@h/x\n[\"https://xxxxx@h/\",\"ssh://xxxxx@h/\"] ssh://git@h/a@b";
+    assert_eq!(redacted(text), masked);
+    for (remote, url, login) in [
+        ("https://me:p@w@h:1/a@b.git", "https://h:1/a@b.git", Some("me:p@w")),
+        ("ssh://git:pw@h/a.git", "ssh://git@h/a.git", None),
+        ("git@h:a.git", "git@h:a.git", None),
+    ] {
+        assert_eq!(split_login(remote), (url.to_owned(), login));
+    }
+}
+
+/// Each file is cheap if its second part appears once, and expensive only through repetition.
+#[test]
+fn all_work_of_planning_spends_from_one_budget() {
+    let value = "a".repeat(300);
+    let names: String = (0..100).map(|at| format!(" VARIABLE_{at}=1")).collect();
+    for (start, repeated) in [
+        (format!("FROM a\nENV A={value}\n"), "ENV B=${A//*x/}\n"),
+        (format!("FROM a\nENV A={value}\n"), "COPY ${A//*x/} /\n"),
+        (format!("ARG A={value}\n"), "ARG B=${A//*x/}\n"),
+        (format!("ARG A={value}\n"), "FROM a${U+${A//*x/}}\n"),
+        (format!("FROM a\nENV{names}\n"), "ENV B=1\n"),
+        (format!("# check=skip=all\nFROM a\nARG{names}\n"), "USER a$UNKNOWN\n"),
+        (format!("FROM a\nUSER {}\n", value.repeat(20)), "RUN a\n"),
+        (format!("FROM a\nWORKDIR /{}\n", value.repeat(20)), "COPY a b\n"),
+    ] {
+        let plan = |count| {
+            let end = if start.contains("FROM") { "" } else { "FROM a" };
+            let text = format!("{start}{}{end}", repeated.repeat(count));
+            plan_within(&text, &[], &mut Checks::default(), &Budget::new(1_000_000))
+        };
+        plan(1).expect(repeated);
+        assert!(plan(500).unwrap_err().message.contains("too complex"), "{repeated}");
+    }
+}
+
+#[test]
+fn a_long_plain_file_fits_the_budget_and_a_cancelled_build_does_not() {
+    let text = format!("FROM a\n{}", "ENV A=$PATH\nCOPY a b\nRUN echo $A\n".repeat(3_000));
+    let budget = Budget::default();
+    plan_within(&text, &[], &mut Checks::default(), &budget).unwrap();
+    budget.clone().cancel();
+    plan_within("FROM scratch", &[], &mut Checks::default(), &budget).unwrap_err();
 }
