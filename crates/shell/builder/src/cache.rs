@@ -11,6 +11,7 @@ mod prune;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -46,8 +47,32 @@ struct Index {
     has_new_layers: bool,
     /// Time of the last prune by a user.
     pruned_ns: u64,
-    turns: BTreeMap<String, Weak<tokio::sync::Mutex<()>>>,
+    /// The latest `stored_ns` of any record.
+    stored_ns: u64,
+    turns: BTreeMap<String, Weak<Queue>>,
     builds: Vec<Weak<RunningBuild>>,
+}
+
+/// The builds that want to perform the same step.
+#[derive(Default)]
+struct Queue {
+    lock: Arc<tokio::sync::Mutex<()>>,
+    /// How often the step has run since the queue formed.
+    runs: AtomicU64,
+}
+
+/// The exclusive right to perform a step.
+pub(crate) struct Turn {
+    queue: Arc<Queue>,
+    /// Another build ran the step while this one waited, so even `--no-cache` may use the result.
+    pub(crate) is_result_new: bool,
+    _guard: OwnedMutexGuard<()>,
+}
+
+impl Turn {
+    pub(crate) fn note_run(&self) {
+        self.queue.runs.fetch_add(1, Ordering::Relaxed);
+    }
 }
 
 struct Record {
@@ -135,6 +160,8 @@ impl Cache {
                 Row::Pruned { at_ns } => index.pruned_ns = at_ns,
             }
         }
+        let stored = index.records.values().map(|record| record.usage.stored_ns);
+        index.stored_ns = stored.max().unwrap_or_default();
         let (saving, due) = Default::default();
         Ok(Arc::new(Self {
             runtime: runtime.clone(),
@@ -190,24 +217,28 @@ impl Cache {
 
     pub(crate) fn store(&self, key: &str, stack: &Stack, description: &str) {
         let mut index = locked(&self.index);
-        index.records.insert(
-            key.to_owned(),
-            Record { stack: stack.clone(), usage: Usage::new(description) },
-        );
+        let mut usage = Usage::new(description);
+        // The solver orders results by this time, so it must not go back with the clock.
+        usage.stored_ns = usage.stored_ns.max(index.stored_ns.saturating_add(1));
+        index.stored_ns = usage.stored_ns;
+        index.records.insert(key.to_owned(), Record { stack: stack.clone(), usage });
         index.unsaved.insert(key.to_owned());
         index.has_new_layers = true;
     }
 
     /// Waits for another build that performs the step with this key.
-    pub(crate) async fn turn(&self, key: &str) -> OwnedMutexGuard<()> {
-        let turn = {
+    pub(crate) async fn turn(&self, key: &str) -> Turn {
+        let queue: Arc<Queue> = {
             let turns = &mut locked(&self.index).turns;
             turns.retain(|_, turn| turn.strong_count() > 0);
             let turn = turns.get(key).and_then(Weak::upgrade).unwrap_or_default();
             turns.insert(key.to_owned(), Arc::downgrade(&turn));
             turn
         };
-        turn.lock_owned().await
+        let runs = queue.runs.load(Ordering::Relaxed);
+        let guard = Arc::clone(&queue.lock).lock_owned().await;
+        let is_result_new = queue.runs.load(Ordering::Relaxed) != runs;
+        Turn { queue, is_result_new, _guard: guard }
     }
 
     pub(crate) fn pruned_ns(&self) -> u64 {

@@ -4,7 +4,7 @@
 //! Does not know: how images travel.
 //! Invariant: keys are believed only of an image that the user names, or that this cluster built.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use buildkit::{Failure, Vertex};
 use dockerfile::ImageRequest;
@@ -14,6 +14,10 @@ use types::ImageOrigin;
 use crate::cache::{Stack, Stamp};
 use crate::options::{is_on, list};
 use crate::{Build, Result, export};
+
+/// Layers of imported images by their content keys. Only the build that imports them sees them: a
+/// content key is known only when its step is due, so the image could name any other build's.
+pub(crate) type Imported = BTreeMap<String, Stack>;
 
 impl Build<'_> {
     pub(crate) fn embed_cache(self, image: &mut Value, stack: &Stack, epoch_ns: Option<u64>) {
@@ -32,13 +36,15 @@ impl Build<'_> {
     }
 
     /// Adds the layers of earlier images to the cache, where they have one of the `wanted` recipes.
-    pub(crate) async fn import_caches(self, wanted: &BTreeSet<&String>) {
+    pub(crate) async fn import_caches(self, wanted: &BTreeSet<&String>) -> Imported {
+        let mut imported = Imported::new();
         let mut named = BTreeSet::from_iter(list(self.job, "cache-from"));
         named.extend(self.job.cache_imports.iter().filter_map(|one| one.attrs.get("ref").cloned()));
         for reference in named {
             let vertex = self.job.vertex(&format!("importing cache manifest from {reference}"));
             // The first build has none; the vertex shows the reason.
-            let _ = vertex.run(self.import(reference, None, wanted, &vertex)).await;
+            let layers = vertex.run(self.import(reference, None, wanted, &vertex)).await;
+            imported.extend(layers.unwrap_or_default());
         }
         let names = self.job.exporters.iter().flat_map(export::names).flatten();
         for name in Vec::from_iter(names) {
@@ -51,6 +57,7 @@ impl Build<'_> {
                 tracing::debug!(%failure, "the cluster's last image is no cache");
             }
         }
+        imported
     }
 
     /// `built` is the id that the cluster knows for an image which the user has not named.
@@ -60,7 +67,8 @@ impl Build<'_> {
         built: Option<&str>,
         wanted: &BTreeSet<&String>,
         vertex: &Vertex,
-    ) -> Result<()> {
+    ) -> Result<Imported> {
+        let mut imported = Imported::new();
         let request = ImageRequest { reference, platform: self.builder.platform.clone() };
         let image = self.find_image(&request, false).await?;
         let stamps: Vec<Stamp> =
@@ -70,7 +78,7 @@ impl Build<'_> {
         if built.is_some_and(|id| id != image.id || is_pruned)
             || !stamps.iter().any(|stamp| wanted.contains(&stamp.recipe))
         {
-            return Ok(());
+            return Ok(imported);
         }
         let whole = self.image_layers(&request.reference, &image.id, vertex).await?;
         let base = whole.layers().len().checked_sub(stamps.len());
@@ -82,15 +90,13 @@ impl Build<'_> {
                 .await
                 .map_err(Failure::new)?;
             let stack = Stack { snapshot, stamps: stamps[..count].to_vec() };
-            // Unasked, an image speaks only for steps of this build.
-            let is_taken = |key: &&String| {
-                (built.is_none() || wanted.contains(key)) && self.cache().find(key).is_none()
-            };
-            for key in [&stamp.recipe, &stamp.content].into_iter().filter(is_taken) {
-                self.cache().store(key, &stack, &format!("imported from {}", request.reference));
+            if wanted.contains(&stamp.recipe) && self.cache().find(&stamp.recipe).is_none() {
+                let description = format!("imported from {}", request.reference);
+                self.cache().store(&stamp.recipe, &stack, &description);
             }
+            imported.insert(stamp.content.clone(), stack);
         }
-        Ok(())
+        Ok(imported)
     }
 }
 

@@ -18,6 +18,7 @@ use tokio::sync::{OnceCell, SetOnce};
 
 use crate::cache::{Stack, Stamp};
 use crate::context::Contexts;
+use crate::inline_cache::Imported;
 use crate::options::Sandbox;
 use crate::run::Networks;
 use crate::tree::{Tree, set_mode};
@@ -31,6 +32,7 @@ pub(crate) struct Solver<'a> {
     source: &'a Arc<Source>,
     contexts: &'a Contexts<'a>,
     states: Vec<StepState>,
+    imported: Imported,
 }
 
 #[derive(Default)]
@@ -66,6 +68,7 @@ impl<'a> Solver<'a> {
             source,
             contexts,
             states,
+            imported: Imported::new(),
         }
     }
 
@@ -82,7 +85,7 @@ impl<'a> Solver<'a> {
         if self.states[self.plan.target].hit.is_none()
             && self.build.job.attrs.get("no-cache").is_none_or(|stages| !stages.is_empty())
         {
-            self.build.import_caches(&missed).await;
+            self.imported = self.build.import_caches(&missed).await;
             self.find_hits();
         }
         self.empty_cache_mounts();
@@ -295,12 +298,12 @@ impl<'a> Solver<'a> {
             .filter(|_| !is_linked)
             .map(|stamp| (&stamp.content, stamp.created_ns));
         let content = key_of(&("content", change, lower.diff_ids(), before, digests));
-        let (asked_ns, _turn) = (buildkit::now().ns(), cache.turn(&content).await);
+        let turn = cache.turn(&content).await;
         let found = cache.find(&content).map(|(stack, _)| stack);
+        let found = found.or_else(|| self.imported.get(&content).cloned());
         // Overlayfs takes no directory twice.
-        let fits = |(layer, stamp): &(_, Stamp)| {
-            (!step.no_cache || stamp.created_ns >= asked_ns)
-                && !base.snapshot.layers().contains(layer)
+        let fits = |(layer, _): &(_, Stamp)| {
+            (!step.no_cache || turn.is_result_new) && !base.snapshot.layers().contains(layer)
         };
         let vertex = self.vertex(at);
         let (snapshot, stamp) = if let Some((layer, stamp)) =
@@ -317,6 +320,7 @@ impl<'a> Solver<'a> {
             )
         } else {
             let snapshot = vertex.run(self.change(change, lower, &base.snapshot, &vertex)).await?;
+            turn.note_run();
             (
                 snapshot,
                 Stamp {
