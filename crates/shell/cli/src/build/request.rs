@@ -218,8 +218,16 @@ impl Request {
                 options.directories.insert("context".into(), context);
             }
         }
-        if let Some(text) = self.dockerfile_text(local.as_deref())? {
+        let ignore_file = self.ignore_file(local.as_deref());
+        if let Some(text) = self.dockerfile_text(local.as_deref(), ignore_file.as_deref())? {
             let folder = scratch.dockerfile.insert(TempDir::new().map_err(unsaved)?);
+            if let Some(path) = ignore_file {
+                let patterns = crate::project::read_file(&path.to_string_lossy());
+                let unread = |why| CliError::failed(format!("{}: {why}", path.display()));
+                let copy = folder.path().join(format!("Dockerfile{IGNORE_FILE}"));
+                std::fs::write(copy, patterns.map_err(unread)?.unwrap_or_default())
+                    .map_err(unsaved)?;
+            }
             std::fs::write(local.insert(folder.path().join("Dockerfile")), text)
                 .map_err(unsaved)?;
             options.attrs.insert("dockerfilekey".into(), "dockerfile".into());
@@ -236,12 +244,28 @@ impl Request {
         Ok(scratch)
     }
 
-    /// The Dockerfile, where the transfer of its folder would not bring it: a pipe, or a link.
-    fn dockerfile_text(&self, path: Option<&Path>) -> Result<Option<Vec<u8>>, CliError> {
+    /// The ignore file of a local context. The Dockerfile's own one takes precedence.
+    fn ignore_file(&self, dockerfile: Option<&Path>) -> Option<PathBuf> {
+        let mut own = dockerfile?.as_os_str().to_owned();
+        own.push(IGNORE_FILE);
+        let has_path = self.inline_dockerfile.is_none() && self.file.as_deref() != Some("-");
+        let general = Path::new(&self.context).join(IGNORE_FILE);
+        has_path.then(|| own.into()).into_iter().chain([general]).find(|path| path.is_file())
+    }
+
+    /// The Dockerfile's text, if transferring its directory would not deliver it or its ignore
+    /// file: the transfer reads no pipes, and follows no links out of the directory.
+    fn dockerfile_text(
+        &self,
+        path: Option<&Path>,
+        ignore_file: Option<&Path>,
+    ) -> Result<Option<Vec<u8>>, CliError> {
+        let is_lost =
+            |path| is_outside_its_folder(path) || ignore_file.is_some_and(is_outside_its_folder);
         let path = match (&self.inline_dockerfile, path) {
             (Some(text), _) => return Ok(Some(text.clone().into_bytes())),
             _ if self.file.as_deref() == Some("-") => "./-".into(),
-            (_, Some(path)) if is_outside_its_folder(path) => path.to_string_lossy(),
+            (_, Some(path)) if is_lost(path) => path.to_string_lossy(),
             _ => return Ok(None),
         };
         crate::project::read_file(&path).map_err(|why| CliError::usage("--file", why))
@@ -249,7 +273,12 @@ impl Request {
 }
 
 fn is_outside_its_folder(path: &Path) -> bool {
-    path.read_link().is_ok_and(|to| to.is_absolute() || to.starts_with("..") || !path.is_file())
+    // Any directory or further link on the way may lead outside.
+    let is_plain_neighbor = |to: &Path| {
+        let target = path.with_file_name(to).symlink_metadata();
+        to.components().count() == 1 && target.is_ok_and(|target| target.is_file())
+    };
+    path.read_link().is_ok_and(|to| !is_plain_neighbor(&to))
 }
 
 pub(crate) fn is_remote(source: &str) -> bool {
@@ -269,3 +298,5 @@ fn parse_all<T, C: FromIterator<T>>(
 ) -> Result<C, CliError> {
     texts.iter().map(|text| parse(text).map_err(|why| CliError::usage(option, why))).collect()
 }
+
+const IGNORE_FILE: &str = ".dockerignore";
