@@ -45,7 +45,7 @@ export function deploy() {
         h('label.field', {}, 'Name of the stack', h('input', { required: true, pattern: '[a-z0-9][a-z0-9_\\-]*', title: 'Lower-case letters, digits, - and _', ...bound(form, 'stack') })),
         h('label.field', {}, 'Compose file', h('textarea', { required: true, rows: 14, spellcheck: 'false', ...bound(form, 'text') })),
         h('input', { type: 'file', accept: '.yml,.yaml', 'aria-label': 'Read it from a file', onchange }),
-        h('label', {}, h('input', { type: 'checkbox', ...bound(form, 'prune') }), ' Remove services that the file does not name'),
+        h('label', {}, h('input', { type: 'checkbox', ...bound(form, 'prune') }), ' Remove services that the file does not name (those of inactive profiles stay)'),
         h('label', {}, h('input', { type: 'checkbox', ...bound(form, 'logins') }), ' Give the nodes my logins to registries'),
         h('div.actions', {}, h('button', {}, 'Show the difference'))),
       panel('Difference', null, h('div.stack.padded', { 'aria-live': 'polite' },

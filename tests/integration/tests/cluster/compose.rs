@@ -29,7 +29,7 @@ fn other_tool() -> Tool {
     if Path::new(PLUGIN).is_file() {
         return Tool::Plugin;
     }
-    eprintln!("docker compose is left out: tests/clients/docker installs it");
+    testkit::skip("docker compose is left out: tests/clients/docker installs it");
     Tool::Shoal
 }
 
@@ -218,6 +218,21 @@ fn a_stack_changes_what_its_diff_shows_and_nothing_else() {
     }
 }
 
+#[test]
+fn prune_keeps_the_services_of_inactive_profiles() {
+    let lab = joined(1, 0).unwrap();
+    let site = Site::new(&lab);
+    fs::remove_file(site.dir.join("compose.override.yml")).unwrap();
+    let file = "x-idle: &idle {image: box:1, deploy: {replicas: 0}}\n\
+                services:\n  web: *idle\n  debug: {<<: *idle, profiles: [tools]}\n";
+    site.write("compose.yml", &format!("{file}  old: *idle\n"));
+    site.shoal("stack deploy -d --profile tools");
+    site.write("compose.yml", file);
+    assert_eq!(site.shoal("stack diff --prune"), "- service shop_old");
+    site.shoal("stack deploy -d --prune");
+    assert_eq!(site.shoal("service ls --format {{.Name}}"), "shop_debug\nshop_web");
+}
+
 /// A resolved model with small images, health checks and folders; `None` if it needs a build.
 fn with_stand_ins(mut model: Value, dir: &Path) -> Option<Value> {
     for service in model["services"].as_object_mut()?.values_mut() {
@@ -240,7 +255,7 @@ fn with_stand_ins(mut model: Value, dir: &Path) -> Option<Value> {
 #[test]
 fn public_examples_come_up_with_all_three_commands() {
     let Some(folder) = std::env::var_os("COMPOSE_FILES") else {
-        return eprintln!("public Compose files are skipped: COMPOSE_FILES is not set");
+        return testkit::skip("COMPOSE_FILES is not set");
     };
     let lab = joined(1, 2).unwrap();
     let (site, mut count) = (Site::new(&lab), 0);

@@ -37,7 +37,7 @@ pub(super) struct Plan {
     pub(super) resources: Vec<ResourceChange>,
     /// All services of the project, in their start order.
     pub(super) services: Vec<ServiceChange>,
-    /// Names of the stack's other services.
+    /// Names of the stack's services that the files do not define, under any profile.
     pub(super) orphans: Vec<String>,
     pub(super) ids: Ids,
 }
@@ -126,6 +126,9 @@ impl Plan {
             }
             plan.services.push(ServiceChange { spec, old, differences, login });
         }
+        let prefix = format!("{}_", project.name);
+        let is_disabled = |name: &str| project.disabled[name].is_given();
+        old.retain(|one| !one.spec.name.strip_prefix(&prefix).is_some_and(is_disabled));
         plan.orphans = old.iter().map(|one| one.spec.name.clone()).collect();
         Ok(plan)
     }
