@@ -95,12 +95,26 @@ pub(crate) async fn layers(node: &Node) -> Result<Layers, Fault> {
 pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> Answer {
     let filters = request.query.filters(FILTERS)?;
     let dangling = filters.flag("dangling")?;
-    if let Some(field) = ["before", "since"].iter().find(|key| !filters.values(key).is_empty()) {
-        let message = format!("filter '{field}' is not supported by this version");
-        return Err(Fault::new(ErrorCode::Unimplemented, message));
+    let mut newer_than = None;
+    let mut older_than = None;
+    for name in filters.values("since") {
+        newer_than = newer_than.max(Some(find(&node, name).await?.created));
+    }
+    for name in filters.values("before") {
+        let created = find(&node, name).await?.created;
+        older_than = Some(older_than.map_or(created, |other| created.min(other)));
     }
     let until = engine::until(&filters, node.now())?;
     let mut images = summaries(&node).await?;
+    if newer_than.is_some() || older_than.is_some() {
+        // A summary has whole seconds only, and several builds can finish within one.
+        let mut records = node.runtime.list_images().await.map_err(|error| fault(&error))?;
+        records.retain(|record| {
+            newer_than.is_none_or(|limit| record.created > limit)
+                && older_than.is_none_or(|limit| record.created < limit)
+        });
+        images.retain(|image| records.iter().any(|record| record.id == image.id));
+    }
     if request.query.flag("shared-size") {
         space::add_shared(&mut images, &layers(&node).await?);
     }
