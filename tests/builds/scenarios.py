@@ -1,5 +1,6 @@
 """Builds as users run them, beyond one Dockerfile and its image."""
 
+import base64
 import functools
 import hashlib
 import http.server
@@ -30,6 +31,23 @@ class Files(http.server.SimpleHTTPRequestHandler):
 
     def log_message(self, *_) -> None:
         pass
+
+
+class Repositories(Files):
+    """Serves git repositories, and notes the logins it sees. /to/PORT/PATH redirects to that port."""
+
+    def do_GET(self) -> None:
+        login = self.headers["Authorization"]
+        self.server.logins.add(login)
+        if self.server.login not in (None, login):
+            self.send_response(401)
+            self.send_header("WWW-Authenticate", 'Basic realm="git"')
+        elif self.path.startswith("/to/"):
+            self.send_response(302)
+            self.send_header("Location", f"http://{HOST}:{self.path.removeprefix('/to/')}")
+        else:
+            return super().do_GET()
+        self.end_headers()
 
 
 class Scenario(unittest.TestCase):
@@ -64,8 +82,8 @@ class Scenario(unittest.TestCase):
         self.addCleanup(process.kill)
         return process
 
-    def serve(self) -> str:
-        server = http.server.ThreadingHTTPServer(("", 0), functools.partial(Files, directory=self.dir))
+    def serve(self, handler: type = Files) -> str:
+        self.server = server = http.server.ThreadingHTTPServer(("", 0), functools.partial(handler, directory=self.dir))
         threading.Thread(target=server.serve_forever, args=(0.01,)).start()
         self.addCleanup(server.server_close)
         self.addCleanup(server.shutdown)
@@ -147,6 +165,19 @@ class Cache(Scenario):
                 self.write(text)
             self.assertEqual(self.build(options, DOCKER), first)
 
+    def test_an_imported_cache_serves_only_the_build_that_names_it(self) -> None:
+        first_step = f"FROM busybox\nRUN {RANDOM} >out # imported\n"
+        self.write(first_step + f"RUN {RANDOM} >>out")
+        # The layers are dated in the year 2100.
+        imported = self.build("-t earlier --cache-to type=inline --build-arg SOURCE_DATE_EPOCH=4102444800")
+        self.shoal("builder prune -af")
+        self.write(first_step)
+        self.assertEqual(self.build("--cache-from earlier"), imported[:1])
+        self.write(first_step + f"RUN {RANDOM} >>out")
+        later = self.build()
+        self.assertEqual([old == new for old, new in zip(imported, later)], [True, False])
+        self.assertNotIn(imported[0], self.build("--no-cache"))
+
 
 class Steps(Scenario):
     def test_a_secret_is_in_no_log_and_no_file_of_the_node(self) -> None:
@@ -179,6 +210,11 @@ class Steps(Scenario):
                   "--add-host outer:host-gateway"
         self.refused(f"build {options} .", "--allow device=a.test/card=one")
         self.assertEqual(self.build(options + " --allow device", DOCKER), "served 77 1 1 served given".split())
+
+    def test_privileges_need_their_entitlement(self) -> None:
+        for flag, name in (("--network=host", "network.host"), ("--security=insecure", "security.insecure")):
+            self.write(f"FROM busybox\nRUN {flag} true")
+            self.refused("build .", f"{name} is not allowed", SHOAL)
 
     def test_a_client_that_goes_away_ends_its_build(self) -> None:
         self.write("FROM busybox\nRUN sleep 987654")
@@ -225,6 +261,72 @@ class Sources(Scenario):
         self.write(f"FROM busybox\nADD --checksum={first[1]} {url}#v1 /r")
         self.refused("build .", "expected checksum", SHOAL)
 
+    def commit(self, name: str, script: str = "") -> None:
+        """Adds a commit to the repository NAME.git, which has the file NAME."""
+        write(self.dir / f"{name}.git", {name: name})
+        git = "git -c user.name=test -c user.email=test@test.invalid -c protocol.file.allow=always"
+        must(["sh", "-ec", f"git() {{ command {git} \"$@\"; }}; git init -q\n{script}\ngit add .\n"
+                           "git commit -q --allow-empty -m next; git update-server-info"], cwd=self.dir / f"{name}.git")
+
+    def test_a_git_login_reaches_only_its_server(self) -> None:
+        other_url, other = self.serve(Repositories), self.server
+        url, own = self.serve(Repositories), self.server
+        other.login, other.logins, own.logins = None, set(), set()
+        own.login = "Basic " + base64.b64encode(b"me:marker@pass").decode()
+        self.commit("near")
+        self.commit("far")
+        self.commit("app", "git submodule -q add ../near.git near; git submodule -q add ../far.git far\n"
+                           "git config -f .gitmodules submodule.near.url ../../near.git/.git\n"
+                           f"git config -f .gitmodules submodule.far.url {other_url}/far.git/.git")
+        url = url.replace("//", "//me:marker%40pass@")
+        self.write(f"FROM busybox\nADD --keep-git-dir {url}/app.git/.git /r\n"
+                   f"ADD --keep-git-dir {url}/to/{own.server_port}/near.git/.git /moved\n"
+                   f"ADD --keep-git-dir {url}/to/{other.server_port}/far.git/.git /away\n"
+                   "RUN grep -h . r/near/near r/far/far moved/near away/far >out && ! grep -r marker r moved away")
+        self.assertEqual(self.build("--cache-to type=inline"), ["near", "far"] * 2)
+        self.assertEqual(other.logins, {None})
+        shown = self.log + self.shoal("history --no-trunc built") + self.shoal("image inspect built")
+        self.write(f"FROM busybox\nADD {url}/absent.git /")
+        code, log = call([*SHOAL, "build", "."], self.dir)
+        self.assertNotEqual(code, 0)
+        self.assertNotIn("pass@", shown + log + self.docker("buildx du --verbose") + (WORK / "daemon.log").read_text())
+
+    def test_submodules_are_shallow_where_the_server_allows_it(self) -> None:
+        self.commit("lib")
+        self.commit("lib")
+        self.commit("app", "git submodule -q add ../lib.git lib")
+        self.commit("lib")
+        self.start(["git", "daemon", "--export-all", "--listen=127.0.0.1", f"--base-path={self.dir}"])
+        self.until(lambda: call(["git", "ls-remote", "git://127.0.0.1/app.git"])[0] == 0)
+        self.write("FROM busybox\nADD --keep-git-dir git://127.0.0.1/app.git /r\n"
+                   "RUN cat r/lib/lib >out && test -s r/.git/modules/lib/shallow")
+        self.assertEqual(self.build(), ["lib"])
+
+    def test_ignore_files_apply_when_they_or_the_dockerfile_are_links(self) -> None:
+        write(self.dir, {"shared/file": "FROM busybox\nCOPY . /c\nRUN ls c >out", "shared/ignore": "*\n!kept"})
+        for number, (linked, ignore) in enumerate([("Dockerfile", "Dockerfile.dockerignore"),
+                                                   ("Dockerfile.dockerignore", "Dockerfile.dockerignore"),
+                                                   ("Dockerfile", ".dockerignore"), (".dockerignore", ".dockerignore")]):
+            context = self.dir / str(number)
+            write(context, {"kept": "", "secret": ""})
+            for name, source in (("Dockerfile", "file"), (ignore, "ignore")):
+                if name == linked:
+                    (context / name).symlink_to(f"../shared/{source}")
+                else:
+                    (context / name).write_text((self.dir / "shared" / source).read_text())
+            self.shoal(f"build -t built {number}")
+            self.assertEqual(self.out(), ["kept"], (linked, ignore))
+
+    def test_links_in_a_context_do_not_lead_to_files_of_the_host(self) -> None:
+        write(self.dir, {"outside": "host", "context/inside": ""})
+        (self.dir / "context/absolute").symlink_to(self.dir / "outside")
+        (self.dir / "context/relative").symlink_to("../outside")
+        (self.dir / "context/up").symlink_to("..")
+        for source in ("../outside", "absolute", "relative", "up/outside", self.dir / "outside"):
+            for step in (f"COPY {source} /out", f"RUN --mount=source={source},target=/m grep host /m"):
+                write(self.dir, {"context/Dockerfile": f"FROM busybox\n{step}"})
+                self.refused("build context", "not found", SHOAL)
+
     def test_contexts_in_one_piece(self) -> None:
         self.write("FROM busybox\nARG A\nCOPY f /\nRUN echo $A $(stat -c %u f) >out", f="")
         archive, url = self.pack("Dockerfile", "f"), self.serve() + "/all.tgz"
@@ -270,6 +372,15 @@ class Clients(Scenario):
                 self.assertEqual(archive.getnames(), ["d", "d/f", "h", "s"])
         for option in ("--cache-to type=local,dest=c", "--platform linux/amd64,linux/arm64"):
             self.refused(f"build {option} .", option.split()[0], SHOAL)
+
+    def test_images_are_listed_before_and_since_another(self) -> None:
+        for name in "abc":
+            self.write(f"FROM scratch\nCOPY <<E /f\n{name}\nE")
+            self.shoal(f"build --no-cache -t dated:{name} .")
+        for filters, tags in (("since=dated:a", "b c"), ("before=dated:c", "a b"), ("since=dated:a -f before=dated:c", "b")):
+            found = self.docker("image ls --format {{.Tag}} dated -f " + filters)
+            self.assertEqual(sorted(found.split()), tags.split())
+        self.refused("image ls -f since=absent", "No such image")
 
     def test_calls_build_nothing(self) -> None:
         self.write("# app is the server\nFROM busybox as app\n# PORT to listen on\nARG PORT=80\n"
