@@ -135,6 +135,18 @@ fn nothing_is_pruned_during_a_backup() {
 }
 
 #[test]
+fn a_repository_shows_neither_names_nor_contents() {
+    let place = Place::new();
+    // Random bytes do not compress, so only encryption can hide them.
+    place.sh("head -c 99 /dev/urandom | tr -d '\\n\\0' > data/confidential");
+    place.save(&mut NoWriters);
+    let find = |folder| {
+        place.sh(&format!("LC_ALL=C grep -rlaF -f data/confidential -e confidential {folder} || :"))
+    };
+    assert_eq!([find("data"), find("repo")], ["data/confidential\\n", ""]);
+}
+
+#[test]
 fn damage_and_foreign_places_are_refused() {
     let place = Place::new();
     let snapshot = place.save(&mut NoWriters);

@@ -15,6 +15,7 @@ use pki::{
     diverted_stream, limits, wall_now,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tonic::transport::server::Connected;
@@ -108,6 +109,31 @@ async fn both_sides_know_each_other() {
     talk(connector(&tls(&root, 2, Role::Worker, 9), expected).unwrap(), addr).await.unwrap();
     let peer = seen.recv().await.unwrap().identity.unwrap();
     assert_eq!((peer.node, peer.role, peer.cluster), (id(2), Role::Worker, id(9)));
+}
+
+#[tokio::test]
+async fn an_eavesdropper_cannot_read_what_nodes_exchange() {
+    let root = root();
+    let (server, _seen) = serve(&tls(&root, 1, Role::Manager, 9)).await;
+    let tap = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let tapped = tap.local_addr().unwrap();
+    let record = async |mut from: OwnedReadHalf, mut to: OwnedWriteHalf| {
+        let mut bytes = Vec::new();
+        while let Ok(count @ 1..) = from.read_buf(&mut bytes).await {
+            let _ = to.write_all(&bytes[bytes.len() - count..]).await;
+        }
+        String::from_utf8_lossy(&bytes).into_owned()
+    };
+    let relay = async {
+        let (from_client, to_client) = tap.accept().await.unwrap().0.into_split();
+        let (from_server, to_server) = TcpStream::connect(server).await.unwrap().into_split();
+        tokio::join!(record(from_client, to_server), record(from_server, to_client))
+    };
+    let worker = connector(&tls(&root, 2, Role::Worker, 9), ExpectedPeer { node: None }).unwrap();
+    let ((up, down), ()) = tokio::join!(relay, async { drop(talk(worker, tapped).await.unwrap()) });
+    for recorded in [up, down] {
+        assert!(!recorded.is_empty() && !recorded.contains("ping"));
+    }
 }
 
 #[tokio::test]
