@@ -284,8 +284,9 @@ class Sources(Scenario):
                    f"ADD --keep-git-dir {url}/to/{other.server_port}/far.git/.git /away\n"
                    "RUN grep -h . r/near/near r/far/far moved/near away/far >out && ! grep -r marker r moved away")
         self.assertEqual(self.build("--cache-to type=inline"), ["near", "far"] * 2)
-        self.assertEqual(other.logins, {None})
-        shown = self.log + self.shoal("history --no-trunc built") + self.shoal("image inspect built")
+        # After a redirect, git may send an empty user name and password.
+        self.assertLessEqual(other.logins, {None, "Basic Og=="})
+        shown = self.log + self.docker("history --no-trunc built") + self.shoal("image inspect built")
         self.write(f"FROM busybox\nADD {url}/absent.git /")
         code, log = call([*SHOAL, "build", "."], self.dir)
         self.assertNotEqual(code, 0)

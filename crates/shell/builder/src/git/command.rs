@@ -58,9 +58,10 @@ impl Git<'_> {
             Err(GitError::Failed { message, .. })
                 if self.login.is_some() && message.contains(REDIRECTED) =>
             {
-                match self.run_once(args, Delivery::ProactiveHelper).await {
-                    // After a redirect to another host, git insists on a login for that one too.
-                    Err(GitError::Failed { .. }) => self.run_once(args, Delivery::Helper).await,
+                match self.run_once(args, Delivery::Helper).await {
+                    Err(GitError::Failed { .. }) => {
+                        self.run_once(args, Delivery::EarlyHelper).await
+                    }
                     result => result,
                 }
             }

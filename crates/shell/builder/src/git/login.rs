@@ -21,9 +21,9 @@ pub(super) enum Delivery {
     Header,
     /// When a server asks for it. Git then checks which host is asking, and may follow redirects.
     Helper,
-    /// The same, but with the first request, from git 2.46 on. Git forgets a redirect that it gets
-    /// only after a 401, so this is the way to a private repository that has moved.
-    ProactiveHelper,
+    /// The same, but git loads the login before the first request. Git forgets a redirect if it
+    /// had to repeat the request with a login, as for a private repository that has moved.
+    EarlyHelper,
 }
 
 impl Login {
@@ -59,28 +59,34 @@ impl Login {
         }
     }
 
-    pub(super) fn environment(&self, delivery: Delivery) -> Vec<(&'static str, String)> {
+    pub(super) fn environment(&self, delivery: Delivery) -> Vec<(String, String)> {
         let origin = &self.origin;
         // `printf` is built into the shell, so the login appears in no argument list.
         let helper = r#"!f() { printf '%s\n' "$SHOAL_GIT_LOGIN"; }; f"#;
         let helper = (format!("credential.{origin}.helper"), helper.to_owned());
         let http = |key: &str, value: &str| (format!("http.{origin}/.{key}"), value.to_owned());
-        let [first, second] = match delivery {
-            Delivery::Header => [
+        let settings = match delivery {
+            Delivery::Header => vec![
                 http("extraheader", &format!("Authorization: {}", self.header)),
                 http("followRedirects", "false"),
             ],
-            Delivery::Helper => [helper, http("proactiveAuth", "none")],
-            Delivery::ProactiveHelper => [helper, http("proactiveAuth", "auto")],
+            Delivery::Helper => vec![helper],
+            Delivery::EarlyHelper => {
+                // With `emptyAuth` and any user name in the URL, git asks the helper at once.
+                let with_user = origin.replacen("://", "://login@", 1);
+                let rewrite = (format!("url.{with_user}/.insteadOf"), format!("{origin}/"));
+                vec![helper, http("emptyAuth", "true"), rewrite]
+            }
         };
-        vec![
-            ("GIT_CONFIG_COUNT", "2".into()),
-            ("GIT_CONFIG_KEY_0", first.0),
-            ("GIT_CONFIG_VALUE_0", first.1),
-            ("GIT_CONFIG_KEY_1", second.0),
-            ("GIT_CONFIG_VALUE_1", second.1),
-            ("SHOAL_GIT_LOGIN", self.helper_response.clone()),
-        ]
+        let mut variables = vec![
+            ("GIT_CONFIG_COUNT".to_owned(), settings.len().to_string()),
+            ("SHOAL_GIT_LOGIN".to_owned(), self.helper_response.clone()),
+        ];
+        for (at, (key, value)) in settings.into_iter().enumerate() {
+            variables.push((format!("GIT_CONFIG_KEY_{at}"), key));
+            variables.push((format!("GIT_CONFIG_VALUE_{at}"), value));
+        }
+        variables
     }
 }
 
