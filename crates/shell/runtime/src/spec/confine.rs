@@ -49,7 +49,12 @@ impl Confinement {
         Ok(Self {
             privileged,
             no_new_privileges: own.no_new_privileges,
-            filtered: !privileged && own.seccomp_mode != "unconfined",
+            filtered: match own.seccomp_mode.as_str() {
+                // `--privileged` only drops the default profile, as in Docker.
+                "custom" => true,
+                "unconfined" => false,
+                _ => !privileged,
+            },
             apparmor: match own.apparmor_mode.as_str() {
                 "disabled" => Some(String::new()),
                 _ if privileged || !own.apparmor_profile.is_empty() => {

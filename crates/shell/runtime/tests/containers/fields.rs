@@ -89,6 +89,21 @@ const EFFECTS: &[(&str, Change, &str, &str)] = &[
         "Seccomp:\t0\n",
     ),
     (
+        "seccomp_profile_of_a_privileged_container",
+        |c| {
+            let profile = r#"{ "defaultAction": "SCMP_ACT_ALLOW", "syscalls": [
+                { "names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO", "errnoRet": 28 }] }"#;
+            c.spec.host.privileged = true;
+            c.spec.privileges = Some(Privileges {
+                seccomp_mode: "custom".into(),
+                seccomp_profile: profile.into(),
+                ..Privileges::default()
+            });
+        },
+        "mkdir /x 2>&1 | grep -o 'No space.*'",
+        "No space left on device\n",
+    ),
+    (
         "seccomp_profile",
         |c| {
             let profile = r#"{ "defaultAction": "SCMP_ACT_ALLOW", "syscalls": [
