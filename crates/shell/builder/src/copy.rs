@@ -3,22 +3,22 @@
 //! Owns: BuildKit's rules for destinations, owners and modes. Does not know: layers.
 //! Invariant: links are followed in the destination's own path only, and inside its tree.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
 use std::io;
-use std::os::unix::fs::{FileTypeExt, MetadataExt, lchown, symlink};
+use std::os::unix::fs::{FileTypeExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use dockerfile::Mode;
 use dockerfile::plan::{Copy, Ownership, Selection};
-use nix::sys::stat::{SFlag, UtimensatFlags, mknod, utimensat};
+use nix::sys::stat::{SFlag, mknod};
 use nix::sys::time::TimeSpec;
 use runtime::build::{is_archive, unpack_archive};
 use shim::rootfs::resolve_user;
 
 use crate::Result;
 use crate::selection::{Match, select};
-use crate::tree::{Tree, attributes, set_mode, set_ownership};
+use crate::tree::{Tree, attributes, set_ownership};
 
 /// `trees` are those of the copy's sources. Blocks.
 pub(crate) fn copy(into: &Tree, copy: &Copy, trees: &[Tree], mut room_bytes: u64) -> Result<()> {
@@ -33,10 +33,7 @@ pub(crate) fn copy(into: &Tree, copy: &Copy, trees: &[Tree], mut room_bytes: u64
     let writer = Writer { into, owner: owner(into, &copy.chown)?, mode: copy.chmod.as_ref() };
     for (selection, tree) in copy.sources.iter().zip(trees) {
         for found in select(tree, selection)? {
-            let all = found.entries.iter().map(|entry| &entry.meta).chain([&found.meta]);
-            let rest =
-                room_bytes.checked_sub(all.map(|meta| meta.len() / meta.nlink().max(1)).sum());
-            room_bytes = rest.ok_or_else(|| "no space left for the copied files".to_owned())?;
+            room_bytes = take_room(room_bytes, &found)?;
             writer.place(&found, &copy.destination, selection.unpack)?;
         }
     }
@@ -44,13 +41,30 @@ pub(crate) fn copy(into: &Tree, copy: &Copy, trees: &[Tree], mut room_bytes: u64
 }
 
 /// Makes `name` in `into` a copy of a selected file or directory, owner and mode included. Blocks.
-pub(crate) fn duplicate(into: &Tree, name: &str, tree: &Tree, selection: &Selection) -> Result<()> {
+pub(crate) fn duplicate(
+    into: &Tree,
+    name: &str,
+    tree: &Tree,
+    selection: &Selection,
+    mut room_bytes: u64,
+) -> Result<()> {
     let writer = Writer { into, owner: None, mode: None };
     for found in select(tree, selection)? {
+        room_bytes = take_room(room_bytes, &found)?;
         writer.place(&found, name, false)?;
         writer.describe(&found.path, &found.meta, &into.locate(name)?)?;
     }
     Ok(())
+}
+
+/// Returns the disk space that is left after copying `found`. Hard links within it are copied once.
+fn take_room(room_bytes: u64, found: &Match) -> Result<u64> {
+    let mut seen = BTreeSet::new();
+    let all = found.entries.iter().map(|entry| &entry.meta).chain([&found.meta]);
+    let rest = all
+        .filter(|meta| meta.nlink() == 1 || seen.insert((meta.dev(), meta.ino())))
+        .try_fold(room_bytes, |rest, meta| rest.checked_sub(meta.len()));
+    Ok(rest.ok_or_else(|| "no space left for the copied files".to_owned())?)
 }
 
 /// Blocks.
@@ -138,6 +152,7 @@ impl Writer<'_> {
         for entry in found.entries.iter().filter(|entry| !entry.meta.file_type().is_socket()) {
             let (from, meta, to) =
                 (found.path.join(&entry.relative), &entry.meta, dir.join(&entry.relative));
+            safefs::check_path(&to)?;
             if meta.is_dir() {
                 if self.make_one(&to)? || entry.is_selected {
                     dirs.push((from, meta, to));
@@ -184,16 +199,39 @@ impl Writer<'_> {
     /// The owner first: its change takes set-user-id and capabilities away.
     fn describe(&self, from: &Path, meta: &Metadata, to: &Path) -> io::Result<()> {
         let (uid, gid) = self.owner.unwrap_or((meta.uid(), meta.gid()));
-        lchown(to, Some(uid), Some(gid))?;
+        let fd = safefs::open(to)?;
+        safefs::set_owner(&fd, uid, gid)?;
         if !meta.is_symlink() {
-            attributes(from).iter().try_for_each(|(name, value)| xattr::set(to, name, value))?;
-            set_mode(to, self.mode.map_or(meta.mode(), |mode| mode.apply(meta.mode())))?;
+            for (name, value) in attributes(from) {
+                safefs::set_attribute(&fd, name.as_bytes(), &value)?;
+            }
+            safefs::set_mode(&fd, self.mode.map_or(meta.mode(), |mode| mode.apply(meta.mode())))?;
         }
         let time = TimeSpec::new(meta.mtime(), meta.mtime_nsec());
-        Ok(utimensat(nix::fcntl::AT_FDCWD, to, &time, &time, UtimensatFlags::NoFollowSymlink)?)
+        safefs::set_times(&fd, time, time)
     }
 
     fn shown(&self, path: &Path) -> String {
         format!("/{}", path.strip_prefix(&self.into.root).unwrap_or(path).display())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_copy_for_a_writable_mount_keeps_the_disk_reserve() {
+        let from = tempfile::tempdir().unwrap();
+        let into = tempfile::tempdir().unwrap();
+        fs::write(from.path().join("file"), vec![1; 1_000]).unwrap();
+        // A second name outside the selection doesn't make the copy smaller.
+        fs::hard_link(from.path().join("file"), from.path().join("other")).unwrap();
+        let [source, target] = [&from, &into].map(|dir| Tree::new(dir.path().to_owned(), ()));
+        let selection = Selection { path: "/file".into(), ..Selection::default() };
+        let error = duplicate(&target, "copy", &source, &selection, 999).unwrap_err();
+        assert!(error.to_string().contains("no space left"), "{error}");
+        assert!(!into.path().join("copy").exists());
+        duplicate(&target, "copy", &source, &selection, 1_000).unwrap();
     }
 }

@@ -101,7 +101,9 @@ fn expand(tree: &Tree, pattern: &str) -> Result<Vec<PathBuf>> {
 
 fn children(dir: &Path) -> io::Result<Vec<(OsString, Metadata)>> {
     let child = |entry: io::Result<fs::DirEntry>| {
-        entry.and_then(|entry| Ok((entry.file_name(), entry.metadata()?)))
+        let entry = entry?;
+        safefs::check_path(&entry.path())?;
+        Ok((entry.file_name(), entry.metadata()?))
     };
     let mut all = fs::read_dir(dir)?.map(child).collect::<io::Result<Vec<_>>>()?;
     all.sort_unstable_by(|a, b| a.0.cmp(&b.0));
@@ -128,7 +130,7 @@ fn walk(dir: &Path, include: Option<&Glob>, exclude: &Patterns) -> io::Result<Ve
         {
             waiting.extend(inside(&relative)?);
         }
-        undecided.retain(|above| relative.starts_with(&above.relative));
+        while undecided.pop_if(|above| !relative.starts_with(&above.relative)).is_some() {}
         undecided.push(Entry { relative, meta, is_selected });
         if is_selected {
             entries.append(&mut undecided);

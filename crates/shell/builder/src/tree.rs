@@ -48,14 +48,15 @@ impl Tree {
 
     /// Follows links as if the tree were the root. The result need not exist.
     pub(crate) fn locate(&self, path: impl AsRef<Path>) -> io::Result<PathBuf> {
-        let link_at = |path: &Path| match self.root.join(path).read_link() {
+        let read_link = |path: PathBuf| safefs::check_path(&path).and_then(|()| path.read_link());
+        let link_at = |path: &Path| match read_link(self.root.join(path)) {
             Ok(target) => Ok(Some(target)),
             Err(error) if is_missing(&error) || error.kind() == io::ErrorKind::InvalidInput => {
                 Ok(None)
             }
             Err(error) => Err(error),
         };
-        Ok(self.root.join(shim::rootfs::resolve(path.as_ref(), link_at)?))
+        Ok(self.root.join(safefs::resolve(path.as_ref(), link_at)?))
     }
 
     /// A small plain file; `None` when there is none.
@@ -82,12 +83,13 @@ pub(crate) fn is_missing(error: &io::Error) -> bool {
 }
 
 pub(crate) fn set_mode(path: &Path, mode: u32) -> io::Result<()> {
-    std::fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(mode))
+    safefs::set_mode(safefs::open(path)?, mode)
 }
 
 pub(crate) fn set_ownership(path: &Path, ownership: dockerfile::plan::Ownership) -> io::Result<()> {
-    std::os::unix::fs::chown(path, Some(ownership.uid), Some(ownership.gid))?;
-    set_mode(path, ownership.mode)
+    let fd = safefs::open(path)?;
+    safefs::set_owner(&fd, ownership.uid, ownership.gid)?;
+    safefs::set_mode(&fd, ownership.mode)
 }
 
 /// Extended attributes that belong to a file, and not to this host or to overlayfs.

@@ -9,6 +9,7 @@ mod send;
 
 use std::fs::Metadata;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -36,17 +37,17 @@ impl Packet {
 }
 
 impl Stat {
-    /// Describes the entry at `path` under `name`. A socket becomes an empty file, as docker's
-    /// does.
-    pub(crate) fn of(path: &Path, name: &Path, meta: &Metadata) -> io::Result<Self> {
+    /// Describes the entry `fd` under `name`. A socket becomes an empty file, as Docker's does.
+    pub(crate) fn of(fd: &OwnedFd, name: &Path, meta: &Metadata) -> io::Result<Self> {
         let kind =
             KINDS.iter().find(|(unix, _)| *unix == meta.mode() & S_IFMT).map_or(0, |(_, go)| *go);
         let special: u32 =
             SPECIAL.iter().filter(|(unix, _)| meta.mode() & unix != 0).map(|(_, go)| go).sum();
-        let attribute = |key: std::ffi::OsString| {
-            let value = xattr::get(path, &key).ok()??;
-            Some((key.into_string().ok()?, value.into()))
+        let attribute = |key: Vec<u8>| {
+            let value = safefs::attribute(fd, &key).ok()??;
+            Some((String::from_utf8(key).ok()?, value.into()))
         };
+        let link = meta.is_symlink().then(|| nix::fcntl::readlinkat(fd, "")).transpose()?;
         Ok(Self {
             path: bytes_of(name),
             mode: meta.mode() & 0o777 | kind | special,
@@ -54,10 +55,14 @@ impl Stat {
             gid: meta.gid(),
             size: if meta.is_file() { meta.len() as i64 } else { 0 },
             modified_ns: modified_ns(meta),
-            link: if meta.is_symlink() { bytes_of(&path.read_link()?) } else { Bytes::new() },
+            link: bytes_of(link.unwrap_or_default().as_ref()),
             major: nix::sys::stat::major(meta.rdev()),
             minor: nix::sys::stat::minor(meta.rdev()),
-            xattrs: xattr::list(path).into_iter().flatten().filter_map(attribute).collect(),
+            xattrs: safefs::attribute_names(fd)
+                .into_iter()
+                .flatten()
+                .filter_map(attribute)
+                .collect(),
         })
     }
 
@@ -101,7 +106,7 @@ async fn blocking<T: Send + 'static>(
 }
 
 fn about(path: &Path) -> impl Fn(io::Error) -> Status {
-    move |error| Status::unknown(format!("{}: {error}", path.display()))
+    move |error| Status::unknown(format!("{}: {error}", safefs::abbreviate(path, SHOWN_BYTES_MAX)))
 }
 
 /// Bits of Linux, and of Go's `FileMode`.
@@ -114,6 +119,8 @@ const KINDS: [(u32, u32); 5] = [
 ];
 const SPECIAL: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];
 
+/// Errors travel in an HTTP header, which has no room for a very long path.
+const SHOWN_BYTES_MAX: usize = 512;
 pub(crate) const PACKETS_MAX: usize = 64;
 /// A client may walk a large tree without finding anything to send.
 const SILENCE_LIMIT: Duration = Duration::from_secs(600);

@@ -79,9 +79,7 @@ impl Replica {
     /// Makes the folder of the last whole round. It shares its files with the copy, which must take
     /// no round once the folder is used.
     pub fn build(self, dest: &Path) -> io::Result<()> {
-        if dest.exists() {
-            fs::remove_dir_all(dest)?;
-        }
+        safefs::remove(dest)?;
         self.state.tree.build(&self.dir.join(OBJECTS), dest)
     }
 

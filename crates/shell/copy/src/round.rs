@@ -9,7 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use base::{Millis, Timestamp};
 use nix::time::{ClockId, clock_gettime};
-use shim::rootfs::Root;
+use safefs::Root;
 
 use crate::scan::{Due, Scanner};
 use crate::walk::Listing;

@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use shim::rootfs::Root;
+use safefs::Root;
 use twox_hash::XxHash3_64;
 
 use crate::tree::Tree;

@@ -1,7 +1,7 @@
 //! Generated changes and faults: a copy is always the folder of its last committed round.
 
 use std::fs::{self, File};
-use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
+use std::os::unix::fs::{FileExt, MetadataExt, symlink};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
@@ -69,7 +69,7 @@ impl Pair {
             7 => return fs::remove_file(path),
             8 => return symlink("no/where", path),
             9 => return xattr::set(path, "user.note", &at.to_le_bytes()),
-            _ => return fs::set_permissions(path, PermissionsExt::from_mode(at as u32 | 0o600)),
+            _ => return safefs::set_mode(safefs::open(&path)?, at as u32 | 0o600),
         };
         if let Some(all) = &mut self.writers.0 {
             all.entry(path.metadata()?.ino()).or_default().push(written?);
@@ -114,7 +114,7 @@ impl Pair {
         let copied = std::process::Command::new("cp").arg("-r").args([&copy, &twin]).status();
         assert!(copied.unwrap().success());
         Replica::open(&twin, &Head::default()).unwrap().build(&folder).unwrap();
-        fs::remove_dir_all(twin).unwrap();
+        safefs::remove(&twin).unwrap();
         described(&folder)
     }
 }
@@ -246,4 +246,29 @@ fn a_tree_makes_nothing_outside_its_folder() {
         assert!(tree.build(place.path(), &place.path().join("folder")).is_err());
         assert!(!place.path().join("out").exists());
     }
+}
+
+#[test]
+fn a_tree_25000_levels_deep_is_refused_before_anything_is_made() {
+    let level = |at: u32| Entry {
+        parent: at.saturating_sub(1),
+        name: "d".into(),
+        mode: 0o40_755,
+        ..Entry::default()
+    };
+    let place = tempfile::tempdir().unwrap();
+    let tree = Tree { entries: (0..25_000).map(level).collect() };
+    let error = tree.build(place.path(), &place.path().join("folder")).unwrap_err().to_string();
+    assert!(error.ends_with("is longer than the limit of 4095 bytes"), "{error}");
+    assert_eq!(fs::read_dir(place.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn a_volume_that_is_too_deep_is_refused_with_the_limit() {
+    let mut pair = Pair::new(false);
+    let top = safefs::open(&pair.home).unwrap();
+    (0..2_500).fold(top, |dir, _| safefs::create_dir(dir, "d".as_ref()).unwrap());
+    let round = pair.sender.scanner.round(&mut NoWriters, &mut |_, _, _| Ok(()));
+    safefs::remove(&pair.home).unwrap();
+    assert_eq!(round.unwrap_err().to_string(), "a path has more than 3800 bytes");
 }

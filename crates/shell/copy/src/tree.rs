@@ -6,15 +6,16 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, File};
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::AT_FDCWD;
-use nix::sys::stat::{Mode, SFlag, UtimensatFlags, mknod, utimensat};
+use nix::fcntl::{AT_FDCWD, AtFlags, OFlag};
+use nix::sys::stat::{Mode, SFlag, mkdirat};
 use nix::sys::time::TimeSpec;
+use safefs::{PATH_BYTES_MAX, Root};
 
 use crate::bad;
 
@@ -84,31 +85,34 @@ impl Entry {
         self.kind() == SFlag::S_IFDIR
     }
 
-    fn make(&self, path: &Path, objects: &Path) -> io::Result<()> {
+    fn make(&self, parent: &OwnedFd, objects: &Path) -> io::Result<()> {
+        let name = OsStr::from_bytes(&self.name);
         match self.kind() {
-            SFlag::S_IFDIR => fs::create_dir(path),
-            SFlag::S_IFLNK => symlink(OsStr::from_bytes(&self.target), path),
+            // Not `create_dir`, which would accept a name that comes twice.
+            SFlag::S_IFDIR => Ok(mkdirat(parent, name, Mode::S_IRWXU)?),
+            SFlag::S_IFLNK => {
+                safefs::create_symlink(parent, name, OsStr::from_bytes(&self.target)).map(drop)
+            }
             SFlag::S_IFREG => {
-                fs::hard_link(objects.join(self.object.to_string()), path)?;
-                let size = path.metadata()?.len();
+                let object = objects.join(self.object.to_string());
+                nix::unistd::linkat(AT_FDCWD, &object, parent, name, AtFlags::empty())?;
+                let size = object.metadata()?.len();
                 let wrong = || bad(format!("it has {size} bytes instead of {}", self.size));
                 (size == self.size).then_some(()).ok_or_else(wrong)
             }
-            kind => Ok(mknod(path, kind, Mode::empty(), self.device)?),
+            kind => safefs::create_node(parent, name, kind, self.device).map(drop),
         }
     }
 
     /// The owner first: its change takes away setuid and capabilities.
-    fn dress(&self, path: &Path) -> io::Result<()> {
-        lchown(path, Some(self.uid), Some(self.gid))?;
+    fn dress(&self, fd: &OwnedFd) -> io::Result<()> {
+        safefs::set_owner(fd, self.uid, self.gid)?;
         for Attribute { name, value } in &self.attributes {
-            xattr::set(path, OsStr::from_bytes(name), value)?;
+            safefs::set_attribute(fd, name, value)?;
         }
-        if self.kind() != SFlag::S_IFLNK {
-            fs::set_permissions(path, Permissions::from_mode(self.mode & 0o7777))?;
-        }
+        safefs::set_mode(fd, self.mode)?;
         let time = TimeSpec::new(self.modified_s, self.modified_ns);
-        Ok(utimensat(AT_FDCWD, path, &time, &time, UtimensatFlags::NoFollowSymlink)?)
+        safefs::set_times(fd, time, time)
     }
 }
 
@@ -118,12 +122,19 @@ impl Tree {
         if !self.entries.first().is_some_and(Entry::is_dir) {
             return Err(bad("a tree without a root"));
         }
+        // The length of each entry's path, counting a slash after it.
+        let mut lengths = vec![0];
         for (at, Entry { parent, name, .. }) in self.entries.iter().enumerate().skip(1) {
             let is_plain = !matches!(&name[..], b"" | b"." | b"..")
                 && !name.iter().any(|byte| matches!(byte, b'/' | 0));
             if !is_plain || !self.entries[..at].get(*parent as usize).is_some_and(Entry::is_dir) {
                 return Err(bad(format!("`{}` is no name in a directory", name.escape_ascii())));
             }
+            let length = lengths[*parent as usize] + name.len();
+            if length > PATH_BYTES_MAX {
+                return safefs::check_path(&self.path(at));
+            }
+            lengths.push(length + 1);
         }
         Ok(())
     }
@@ -149,14 +160,40 @@ impl Tree {
     /// Makes the folder `dest` of hard links to the files in `objects`, which are synced already.
     pub fn build(&self, objects: &Path, dest: &Path) -> io::Result<()> {
         self.check()?;
-        let paths: Vec<PathBuf> =
-            (0..self.entries.len()).map(|at| dest.join(self.path(at))).collect();
-        let all = || self.entries.iter().zip(&paths);
-        all().try_for_each(|(entry, path)| entry.make(path, objects).map_err(about(path)))?;
+        fs::create_dir(dest).map_err(about(dest))?;
+        let root = Root::open(dest)?;
+        self.for_each_below(&root, |entry, parent| entry.make(parent, objects))?;
         // Only now: new entries change a directory's time, and inherit its access list.
-        all().try_for_each(|(entry, path)| entry.dress(path).map_err(about(path)))?;
-        let dirs = all().filter(|(entry, _)| entry.is_dir()).map(|(_, path)| path.clone());
-        sync(&dirs.collect::<Vec<_>>())
+        self.for_each_below(&root, |entry, parent| {
+            let found = safefs::find(parent, OsStr::from_bytes(&entry.name))?;
+            entry.dress(&found.ok_or(io::ErrorKind::NotFound)?.0)
+        })?;
+        self.entries[0].dress(&root.duplicate()?).map_err(about(dest))?;
+        let mut dirs = (0..self.entries.len()).filter(|at| self.entries[*at].is_dir());
+        if dirs.clone().count() > SINGLE_SYNCS_MAX {
+            return Ok(nix::unistd::syncfs(File::open(dest)?)?);
+        }
+        dirs.try_for_each(|at| {
+            File::from(root.open_plain(&self.path(at), OFlag::O_DIRECTORY)?).sync_all()
+        })
+    }
+
+    /// Calls `each` with every entry except the root, and with its directory below `root`.
+    fn for_each_below(
+        &self,
+        root: &Root,
+        each: impl Fn(&Entry, &OwnedFd) -> io::Result<()>,
+    ) -> io::Result<()> {
+        for siblings in self.entries[1..].chunk_by(|a, b| a.parent == b.parent) {
+            let path = self.path(siblings[0].parent as usize);
+            let flags = OFlag::O_PATH | OFlag::O_DIRECTORY;
+            let parent = root.open_plain(&path, flags).map_err(about(&path))?;
+            for entry in siblings {
+                let named = |error| about(&path.join(OsStr::from_bytes(&entry.name)))(error);
+                each(entry, &parent).map_err(named)?;
+            }
+        }
+        Ok(())
     }
 }
 

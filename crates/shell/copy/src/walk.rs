@@ -6,7 +6,6 @@
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStringExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -14,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use nix::fcntl::OFlag;
 use nix::libc;
-use shim::rootfs::Root;
+use safefs::{Root, fd_path};
 
 use crate::tree::{Attribute, Entry, Tree, about};
 use crate::{FOLDER_BYTES_MAX, Writers};
@@ -176,10 +175,6 @@ fn attributes(path: &Path) -> io::Result<Vec<Attribute>> {
     }
     all.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(all)
-}
-
-fn fd_path(fd: &impl AsRawFd) -> PathBuf {
-    format!("/proc/self/fd/{}", fd.as_raw_fd()).into()
 }
 
 fn unfit(problem: String) -> io::Error {

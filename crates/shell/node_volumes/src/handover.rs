@@ -12,6 +12,7 @@ use std::{fs, io};
 use copy::Replica;
 use ports::Clock;
 use runtime::{ContainerRuntime, Volume, VolumeMark};
+use safefs::remove;
 use types::{ArrivalKind, ReplicaState, VolumeArrival, VolumeId};
 
 use crate::duty::Duty;
@@ -216,10 +217,6 @@ impl Duty {
     fn check_running(&self) -> io::Result<()> {
         self.slot.orders.has_changed().map(drop).map_err(io::Error::other)
     }
-}
-
-pub(crate) fn remove(dir: &Path) -> io::Result<()> {
-    if dir.exists() { fs::remove_dir_all(dir) } else { Ok(()) }
 }
 
 /// The folder with a copy's objects.

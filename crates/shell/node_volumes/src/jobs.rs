@@ -16,7 +16,6 @@ use types::volume_policy::{BACKUP, BACKUP_BEFORE, BACKUP_SECRET, BackupPolicy};
 use types::{ErrorCode, Fault, JobOutcome, VolumeAction, VolumeJob, VolumePhase};
 
 use crate::duty::Duty;
-use crate::handover::remove;
 use crate::link::OnDuty;
 use crate::slot::Slot;
 use crate::{Node, blocking, lock};
@@ -129,7 +128,7 @@ impl Duty {
                 }
                 VolumeAction::Use { kept } => duty.use_kept(&kept, mark),
             };
-            let _ = remove(&scratch);
+            let _ = safefs::remove(&scratch);
             done
         })
         .await

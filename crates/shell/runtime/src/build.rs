@@ -109,7 +109,7 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         let path = std::mem::take(&mut self.0);
         if let Ok(handle) = tokio::runtime::Handle::try_current() {
-            handle.spawn_blocking(move || fs::remove_dir_all(path));
+            handle.spawn_blocking(move || safefs::remove(&path));
         }
     }
 }
@@ -300,12 +300,6 @@ impl ContainerRuntime {
 pub fn pack_directory(dir: &Path) -> io::Result<BoxStream<io::Result<Bytes>>> {
     let part = TreePart::whole(Root::open(dir)?);
     Ok(Box::pin(pieces(Box::new(move |out| write_seen(part, out)))))
-}
-
-/// Bytes of the files below a directory. Blocks.
-#[must_use]
-pub fn directory_bytes(dir: &Path) -> u64 {
-    crate::facts::bytes_below(dir)
 }
 
 const STEP: &str = "make a layer";

@@ -54,6 +54,7 @@ impl ContainerRuntime {
         path: &str,
     ) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + use<>, RuntimeError> {
         let (view, seen, _) = self.find_path(id, path).await?;
+        let seen = checked("copy from the container", seen).await?;
         Ok(pieces(Box::new(move |out| {
             let _mounted = view;
             write_seen(seen, out)
@@ -109,6 +110,15 @@ impl ContainerRuntime {
         })
         .await
     }
+}
+
+/// Refuses a tree that can't be archived, before the response starts.
+pub(crate) async fn checked(step: &'static str, seen: TreePart) -> Result<TreePart, RuntimeError> {
+    blocking(step, move || match seen.check_paths() {
+        Ok(()) => Ok(seen),
+        Err(error) => Err(refused(step, error.to_string())),
+    })
+    .await
 }
 
 /// A path as a user names it.

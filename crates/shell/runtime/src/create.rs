@@ -9,7 +9,7 @@
 use std::cell::RefCell;
 use std::fs;
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, PoisonError};
@@ -345,7 +345,7 @@ pub(crate) fn make_layer(
         .iter()
         .try_for_each(|name| fs::create_dir(dir.join(name)))
         // The container's root directory takes its mode from the upper one.
-        .and_then(|()| fs::set_permissions(dir.join("upper"), fs::Permissions::from_mode(0o755)))
+        .and_then(|()| safefs::set_mode(safefs::open(&dir.join("upper"))?, 0o755))
         .map_err(io_failed("write the container's files", dir))?;
     size.map_or(Ok(()), |size| make_space(dir, size, record))
 }

@@ -36,7 +36,7 @@ impl DockersView {
         for entry in fs::read_dir(&self.dir)?.flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             if name != MOUNT && !names.contains(&name) {
-                let _ = fs::remove_dir_all(entry.path());
+                let _ = safefs::remove(&entry.path());
             }
         }
         ids.iter().for_each(|id| self.add(id));
@@ -58,7 +58,7 @@ impl DockersView {
     }
 
     pub(crate) fn remove(&self, id: &str) {
-        let _ = fs::remove_dir_all(self.dir.join(container_id_of(id)));
+        let _ = safefs::remove(&self.dir.join(container_id_of(id)));
     }
 }
 

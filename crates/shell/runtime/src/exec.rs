@@ -327,8 +327,8 @@ async fn clean_up(program: Arc<Container>) {
     program.wait_for(Phase::has_ended).await;
     let removed = blocking("clean up after a program", move || {
         let _ = program.wait_for_shim(SHIM_END_LIMIT);
-        let _ = fs::remove_dir_all(&program.dir);
-        let _ = fs::remove_dir_all(&program.run_dir);
+        let _ = safefs::remove(&program.dir);
+        let _ = safefs::remove(&program.run_dir);
         Ok(())
     });
     let _ = removed.await;

@@ -240,7 +240,7 @@ impl ContainerRuntime {
     /// Bytes of its files.
     pub async fn volume_size(&self, name: &str) -> u64 {
         let path = self.inner.volumes.path(name);
-        tokio::task::spawn_blocking(move || bytes_below(&path)).await.unwrap_or_default()
+        tokio::task::spawn_blocking(move || safefs::size(&path)).await.unwrap_or_default()
     }
 
     /// Sends a signal to the container's program, which goes on if it was paused. One that does
@@ -317,7 +317,7 @@ impl ContainerRuntime {
         let store = &self.inner.store;
         let folders: Vec<_> = layers.iter().map(|layer| store.layer_dir(layer)).collect();
         let measured = tokio::task::spawn_blocking(move || {
-            folders.iter().map(|folder| bytes_below(folder)).collect()
+            folders.iter().map(|folder| safefs::size(folder)).collect()
         });
         measured.await.unwrap_or_default()
     }
@@ -345,19 +345,4 @@ impl ContainerRuntime {
     ) -> Result<(), RuntimeError> {
         lookup::check_login(registry, auth, &self.inner.options.insecure_registries).await
     }
-}
-
-/// Bytes of the files below a folder; what cannot be read counts nothing.
-pub(crate) fn bytes_below(folder: &std::path::Path) -> u64 {
-    let (mut folders, mut bytes) = (vec![folder.to_owned()], 0);
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
-            match entry.metadata() {
-                Ok(meta) if meta.is_dir() => folders.push(entry.path()),
-                Ok(meta) if meta.is_file() => bytes += meta.len(),
-                _ => {}
-            }
-        }
-    }
-    bytes
 }

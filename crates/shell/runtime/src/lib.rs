@@ -318,7 +318,7 @@ impl Inner {
             if !shim_has_ended(&run_dir, ORPHAN_LIMIT) {
                 tracing::error!(task.id = %name, "a shim without a record does not end");
             }
-            let _ = fs::remove_dir_all(&run_dir);
+            let _ = safefs::remove(&run_dir);
             if let Err(error) = ended {
                 tracing::error!(task.id = %name, %error, "leftovers stay");
             }

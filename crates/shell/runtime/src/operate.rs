@@ -142,12 +142,8 @@ pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeEr
         if this.record.is_durable() {
             owner.sync_containers()?;
         }
-        match std::fs::remove_dir_all(&this.run_dir) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(io_failed("remove the run directory", &this.run_dir)(error));
-            }
-            _ => {}
-        }
+        safefs::remove(&this.run_dir)
+            .map_err(io_failed("remove the run directory", &this.run_dir))?;
         owner.view.remove(&this.record.id);
         owner.forget(&this.record.id);
         owner.release_volumes(&this.record);

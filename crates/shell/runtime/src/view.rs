@@ -5,8 +5,6 @@
 //! Invariant: a process's root is used only if it still was the container's once it was open.
 
 use std::io;
-use std::os::fd::{AsFd, AsRawFd};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +15,7 @@ use shim::process::ProcessIdentity;
 use shim::view::{Access, Scope, View};
 
 use crate::container::{Container, Phase};
-use crate::facts::bytes_below;
+use crate::copy::checked;
 use crate::fail::{blocking, io_failed, refused};
 use crate::image::diff;
 use crate::image::init::Lower;
@@ -56,16 +54,16 @@ impl ContainerRuntime {
         id: &str,
     ) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + use<>, RuntimeError> {
         let root = self.view(&self.container(id)?, Scope::Rootfs).await?.root;
-        Ok(pieces(Box::new(move |out| write_seen(TreePart::whole(root), out))))
+        let seen = checked("export the container", TreePart::whole(root)).await?;
+        Ok(pieces(Box::new(move |out| write_seen(seen, out))))
     }
 
     /// Bytes of the files in the container's own layer; zero for what cannot be read.
     pub async fn layer_size(&self, id: &str) -> u64 {
         let Ok(container) = self.container(id) else { return 0 };
         let Ok(view) = self.view(&container, Scope::Layer).await else { return 0 };
-        let measured = tokio::task::spawn_blocking(move || {
-            bytes_below(Path::new(&format!("/proc/self/fd/{}", view.root.as_fd().as_raw_fd())))
-        });
+        let measured =
+            tokio::task::spawn_blocking(move || safefs::size(&safefs::fd_path(&view.root)));
         measured.await.unwrap_or_default()
     }
 

@@ -76,7 +76,7 @@ impl VolumeStore {
         fs::create_dir_all(&dir).map_err(io_failed("make the directory of volumes", &dir))?;
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
             if entry.file_name().to_string_lossy().starts_with(REMOVED) {
-                let _ = fs::remove_dir_all(entry.path());
+                let _ = safefs::remove(&entry.path());
             }
         }
         Ok(Self {
@@ -214,7 +214,7 @@ impl VolumeStore {
         // A failover must not wait while a large folder is deleted. A full disk may refuse this.
         let aside = self.dir.join(format!("{REMOVED}{}", crate::create::random_name()));
         let turn = fs::rename(&dir, &aside).is_err().then_some(turn);
-        fs::remove_dir_all(if turn.is_some() { dir } else { aside }).map_err(failed)?;
+        safefs::remove(&if turn.is_some() { dir } else { aside }).map_err(failed)?;
         drop(turn);
         self.changed.send_if_modified(|()| is_named);
         self.events.tell(|| RuntimeEvent::VolumeRemoved(name.to_owned()));

@@ -269,9 +269,7 @@ fn make_workdir(root: &Root, path: &Path, user: &User) -> Result<(), StartFailur
         Err(error) => return Err(failed(error)),
     }
     let made = root.open_or_make_dir(path).map_err(failed)?;
-    let (uid, gid) = (Uid::from_raw(user.uid), Gid::from_raw(user.gid));
-    nix::unistd::fchownat(&made, "", Some(uid), Some(gid), nix::fcntl::AtFlags::AT_EMPTY_PATH)
-        .map_err(|error| failed(error.into()))
+    safefs::set_owner(&made, user.uid, user.gid).map_err(failed)
 }
 
 /// Standard input, output and error of a program, and our ends. The user owns its ends, so that it

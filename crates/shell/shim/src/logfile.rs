@@ -249,7 +249,7 @@ mod tests {
 
     impl Drop for Dir {
         fn drop(&mut self) {
-            let _ = fs::remove_dir_all(&self.0);
+            let _ = safefs::remove(&self.0);
         }
     }
 

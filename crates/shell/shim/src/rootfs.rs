@@ -1,19 +1,16 @@
 //! The container's root filesystem as seen from outside it.
 //!
-//! Owns: the overlay mount, safe paths below a root, the working directory, users and groups.
+//! Owns: the overlay mount, users and groups.
 //! Does not know: how layers got there.
 //! Invariant: no path is followed out of the root, whatever links the image holds: every lookup
-//! below a root is one `openat2` with RESOLVE_IN_ROOT.
+//! goes through [`Root`].
 
-use std::fs::File;
-use std::io::{self, Read};
-use std::os::fd::{AsFd, OwnedFd};
-use std::path::{Component, Path, PathBuf};
+use std::io;
+use std::path::{Path, PathBuf};
 
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat, openat2, readlinkat};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
-use nix::sys::stat::{Mode, mkdirat};
+pub use safefs::{Root, resolve};
 
 use crate::launch::Launch;
 
@@ -47,7 +44,7 @@ pub(crate) fn mount_overlay(launch: &Launch, own: &Path, dir: &Path) -> io::Resu
     );
     let with = |data: &str| {
         // The mark of an earlier volatile mount, which the kernel refuses to go on from.
-        let _ = std::fs::remove_dir_all(work.join("work/incompat"));
+        let _ = safefs::remove(&work.join("work/incompat"));
         mount(Some("overlay"), &rootfs, Some("overlay"), MsFlags::empty(), Some(data))
     };
     let mounted = match launch.more.volatile {
@@ -57,160 +54,6 @@ pub(crate) fn mount_overlay(launch: &Launch, own: &Path, dir: &Path) -> io::Resu
     std::env::set_current_dir("/")?;
     mounted?;
     Ok(rootfs)
-}
-
-/// A directory that lookups do not leave.
-#[derive(Debug)]
-pub struct Root(OwnedFd);
-
-impl Root {
-    pub fn open(path: &Path) -> io::Result<Self> {
-        let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
-        Ok(Self(nix::fcntl::open(path, flags, Mode::empty())?))
-    }
-
-    /// A directory below the root as a root of its own.
-    pub fn below(&self, path: &Path) -> io::Result<Self> {
-        self.open_at(path, OFlag::O_PATH | OFlag::O_DIRECTORY).map(Self)
-    }
-
-    /// The root itself once more.
-    pub fn duplicate(&self) -> io::Result<OwnedFd> {
-        self.0.try_clone()
-    }
-
-    /// Opens `path` below the root; links are resolved as if the root were `/`.
-    pub fn open_at(&self, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
-        self.open_how(path, flags, ResolveFlag::RESOLVE_IN_ROOT)
-    }
-
-    /// Opens `path` below the root if there is no link on the way.
-    pub fn open_plain(&self, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
-        self.open_how(path, flags, ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_SYMLINKS)
-    }
-
-    fn open_how(&self, path: &Path, flags: OFlag, resolve: ResolveFlag) -> io::Result<OwnedFd> {
-        let relative = path.strip_prefix("/").unwrap_or(path);
-        let relative = if relative.as_os_str().is_empty() { Path::new(".") } else { relative };
-        let how = OpenHow::new()
-            .flags(flags | OFlag::O_CLOEXEC)
-            .resolve(resolve | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-        // EAGAIN: a rename elsewhere made the kernel give up; a bounded number of tries.
-        for _ in 0..RETRIES_MAX {
-            match openat2(&self.0, relative, how) {
-                Err(nix::Error::EAGAIN) => {}
-                other => return Ok(other?),
-            }
-        }
-        Err(io::Error::from_raw_os_error(libc::EAGAIN))
-    }
-
-    /// Opens the directory `path`, making what is missing, mode 0755, owner root. Links are
-    /// followed also where they lead to nothing yet.
-    pub fn open_or_make_dir(&self, path: &Path) -> io::Result<OwnedFd> {
-        let flags = OFlag::O_PATH | OFlag::O_DIRECTORY;
-        match self.open_at(path, flags) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            other => return other,
-        }
-        let mut walked = PathBuf::new();
-        let mut parent = self.open_plain(Path::new("."), flags)?;
-        for name in &resolve(path, |path| self.link_at(path))? {
-            walked.push(name);
-            parent = match self.open_plain(&walked, flags) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    match mkdirat(&parent, name, Mode::from_bits_truncate(0o755)) {
-                        Ok(()) | Err(nix::Error::EEXIST) => {}
-                        Err(error) => return Err(error.into()),
-                    }
-                    self.open_plain(&walked, flags)?
-                }
-                other => other?,
-            };
-        }
-        Ok(parent)
-    }
-
-    /// Makes an empty file at `path`, or where its links lead, unless something is there.
-    pub fn ensure_file(&self, path: &Path) -> io::Result<()> {
-        match self.open_at(path, OFlag::O_PATH) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            other => return other.map(drop),
-        }
-        let path = resolve(path, |path| self.link_at(path))?;
-        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
-        let parent = self.open_or_make_dir(parent)?;
-        let flags = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_WRONLY | OFlag::O_CLOEXEC;
-        openat(&parent, name, flags, Mode::from_bits_truncate(0o644))?;
-        Ok(())
-    }
-
-    /// Where the link at `path` leads, if it is one.
-    fn link_at(&self, path: &Path) -> io::Result<Option<PathBuf>> {
-        match self.open_plain(path, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
-            Ok(fd) => match readlinkat(&fd, "") {
-                Ok(target) => Ok(Some(target.into())),
-                // It is none.
-                Err(nix::Error::ENOENT | nix::Error::EINVAL) => Ok(None),
-                Err(error) => Err(error.into()),
-            },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// A small text file below the root; `None` when it is not there.
-    pub fn read_text(&self, path: &Path) -> io::Result<Option<String>> {
-        let file = match self.open_at(path, OFlag::O_RDONLY | OFlag::O_NONBLOCK) {
-            Ok(file) => File::from(file),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error),
-        };
-        if !file.metadata()?.is_file() {
-            return Ok(None);
-        }
-        let mut bytes = Vec::new();
-        file.take(TEXT_BYTES_MAX).read_to_end(&mut bytes)?;
-        Ok(Some(String::from_utf8_lossy(&bytes).into_owned()))
-    }
-}
-
-/// `path` without links, as the container would follow them; `link_at` says where a path without
-/// links leads if it is one. What is not there is taken as it is written.
-pub fn resolve(
-    path: &Path,
-    link_at: impl Fn(&Path) -> io::Result<Option<PathBuf>>,
-) -> io::Result<PathBuf> {
-    let parts = |path: &Path| -> Vec<PathBuf> {
-        path.components().rev().map(|part| PathBuf::from(part.as_os_str())).collect()
-    };
-    let (mut done, mut rest, mut links) = (PathBuf::new(), parts(path), 0);
-    while let Some(part) = rest.pop() {
-        match part.components().next() {
-            Some(Component::Normal(name)) => {
-                let next = done.join(name);
-                let Some(target) = link_at(&next)? else {
-                    done = next;
-                    continue;
-                };
-                links += 1;
-                if links > LINKS_MAX {
-                    return Err(io::Error::from_raw_os_error(libc::ELOOP));
-                }
-                rest.extend(parts(&target));
-            }
-            Some(Component::RootDir) => done = PathBuf::new(),
-            Some(Component::ParentDir) => drop(done.pop()),
-            _ => {}
-        }
-    }
-    Ok(done)
-}
-
-impl AsFd for Root {
-    fn as_fd(&self) -> std::os::fd::BorrowedFd<'_> {
-        self.0.as_fd()
-    }
 }
 
 /// Numbers of the user that a container runs as.
@@ -334,14 +177,6 @@ fn parse_number(text: &str) -> Result<Option<u32>, UserError> {
     }
 }
 
-/// The kernel's limit for one path.
-const LINKS_MAX: u32 = 40;
-
-/// Longest passwd or group file that is read.
-const TEXT_BYTES_MAX: u64 = 4 * 1024 * 1024;
-
-const RETRIES_MAX: u32 = 32;
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -382,39 +217,5 @@ mod tests {
             let groups: Vec<String> = groups.iter().map(|g| (*g).to_owned()).collect();
             assert_eq!(resolve_user(text, &groups, PASSWD, GROUP), expected, "{text}");
         }
-    }
-
-    #[test]
-    fn files_are_made_where_dangling_links_lead() {
-        let dir = std::env::temp_dir().join(format!("shoal-file-{}", std::process::id()));
-        std::fs::create_dir_all(dir.join("etc")).unwrap();
-        for (name, target) in [("a", "../run/x/stub"), ("b", "/run/b"), ("c", "c"), ("d", "a")] {
-            std::os::unix::fs::symlink(target, dir.join("etc").join(name)).unwrap();
-        }
-        let root = Root::open(&dir).unwrap();
-        for name in ["a", "b", "d", "plain"] {
-            root.ensure_file(&Path::new("/etc").join(name)).unwrap();
-        }
-        assert!(root.ensure_file(Path::new("/etc/c")).is_err(), "it leads to itself");
-        for made in ["run/x/stub", "run/b", "etc/plain"] {
-            assert!(dir.join(made).is_file(), "{made}");
-        }
-        std::fs::remove_dir_all(&dir).unwrap();
-    }
-
-    #[test]
-    fn links_do_not_lead_out_of_the_root() {
-        let dir = std::env::temp_dir().join(format!("shoal-root-{}", std::process::id()));
-        std::fs::create_dir_all(dir.join("inside")).unwrap();
-        std::os::unix::fs::symlink("/etc", dir.join("link")).unwrap();
-        std::os::unix::fs::symlink("../../../../../etc/passwd", dir.join("inside/up")).unwrap();
-        let root = Root::open(&dir).unwrap();
-        assert_eq!(root.read_text(Path::new("link/passwd")).unwrap(), None);
-        assert_eq!(root.read_text(Path::new("/inside/up")).unwrap(), None);
-        root.open_or_make_dir(Path::new("/inside/a/b")).unwrap();
-        assert!(dir.join("inside/a/b").is_dir());
-        root.open_or_make_dir(Path::new("/link/evil")).unwrap();
-        assert!(dir.join("etc/evil").is_dir() && !Path::new("/etc/evil").exists());
-        std::fs::remove_dir_all(&dir).unwrap();
     }
 }

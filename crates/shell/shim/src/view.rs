@@ -7,6 +7,7 @@
 
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
@@ -116,7 +117,7 @@ fn mount_scope(dir: &Path, scope: Scope) -> io::Result<PathBuf> {
         }
         launch.layers.push(upper.display().to_string());
         own = scratch(dir)?;
-        fs::set_permissions(own.join("upper"), fs::metadata(upper)?.permissions())?;
+        safefs::set_mode(safefs::open(&own.join("upper"))?, fs::metadata(upper)?.mode())?;
     }
     let rootfs = mount_overlay(&launch, &own, dir)?;
     if scope != Scope::Rootfs {

@@ -7,7 +7,7 @@
 //! written is ever deleted or replaced: what an image has is copied to a folder of our own inside
 //! the volume first, and moved from there to where nothing is.
 
-use std::ffi::CString;
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -16,9 +16,9 @@ use std::path::Path;
 use nix::fcntl::{AtFlags, OFlag, RenameFlags, openat, readlinkat, renameat, renameat2};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns};
-use nix::sys::stat::{FileStat, Mode, SFlag, UtimensatFlags, fstatat, mkdirat, mknodat, utimensat};
+use nix::sys::stat::{FileStat, Mode, SFlag, fstat, fstatat, mkdirat};
 use nix::sys::time::TimeSpec;
-use nix::unistd::{Gid, Uid, fchownat, symlinkat};
+use safefs::{Cursor, Mounts, Step, TreeError, Walk, names};
 
 use crate::executor::os_text;
 use crate::launch::{ImageUse, SharedSource, VolumeUse};
@@ -128,10 +128,10 @@ fn fill(root: &Root, volume: &VolumeUse) -> io::Result<()> {
     let lock = File::open(holder)?;
     lock.lock()?;
     unless_missing(fs::remove_file(holder.join(OLD_MARK)))?;
-    unless_missing(fs::remove_dir_all(volume.path.join(COPYING)))?;
     let into: OwnedFd = File::open(&volume.path)?.into();
+    safefs::remove_at(&into, COPYING.as_ref())?;
     match open_folder(&into, COPIED) {
-        Ok(copied) => return place(&copied, &into, &volume.path),
+        Ok(copied) => return place(&copied, &into),
         // None, or something that a container has given this name.
         Err(nix::Error::ENOENT | nix::Error::ENOTDIR | nix::Error::ELOOP) => {}
         Err(error) => return Err(error.into()),
@@ -150,9 +150,9 @@ fn fill(root: &Root, volume: &VolumeUse) -> io::Result<()> {
     };
     let copied = copy(&from, &into).inspect_err(|_| {
         // Its room may be what is missing.
-        let _ = fs::remove_dir_all(volume.path.join(COPYING));
+        let _ = safefs::remove_at(&into, COPYING.as_ref());
     })?;
-    place(&copied, &into, &volume.path)
+    place(&copied, &into)
 }
 
 fn unless_missing(done: io::Result<()>) -> io::Result<()> {
@@ -163,17 +163,17 @@ fn unless_missing(done: io::Result<()>) -> io::Result<()> {
 }
 
 /// A container that has the volume may put a link there, which would lead to the host's files.
-fn open_folder(dir: &OwnedFd, name: &str) -> nix::Result<OwnedFd> {
+fn open_folder(dir: &OwnedFd, name: impl AsRef<OsStr>) -> nix::Result<OwnedFd> {
     let flags = OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC | OFlag::O_DIRECTORY;
-    openat(dir, name, flags, Mode::empty())
+    openat(dir, name.as_ref(), flags, Mode::empty())
 }
 
 /// Copies a folder into the volume, under a name that says that all of it is there.
 fn copy(from: &OwnedFd, into: &OwnedFd) -> io::Result<OwnedFd> {
     mkdirat(into, COPYING, Mode::from_bits_truncate(0o700))?;
     let folder = open_folder(into, COPYING)?;
-    copy_below(from, &folder, 0)?;
-    take_over(into, COPYING, &fstatat(from, "", AtFlags::AT_EMPTY_PATH)?)?;
+    copy_below(from, &folder)?;
+    take_over(&folder, &fstat(from)?)?;
     if !names(&folder)?.is_empty() {
         // Else a crash of the host could leave the names with empty files.
         nix::unistd::syncfs(into)?;
@@ -184,10 +184,10 @@ fn copy(from: &OwnedFd, into: &OwnedFd) -> io::Result<OwnedFd> {
 
 /// Moves what was copied to its place, but for what has come there meanwhile, and gives the volume
 /// the owner and the mode of the image's folder.
-fn place(copied: &OwnedFd, into: &OwnedFd, volume: &Path) -> io::Result<()> {
-    let like = fstatat(copied, "", AtFlags::AT_EMPTY_PATH)?;
+fn place(copied: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
+    let like = fstat(copied)?;
     for name in names(copied)? {
-        let name = name.as_c_str();
+        let name = name.as_os_str();
         let moved = match renameat2(copied, name, into, name, RenameFlags::RENAME_NOREPLACE) {
             // NFS has no such flag.
             Err(nix::Error::EINVAL) => match fstatat(into, name, AtFlags::AT_SYMLINK_NOFOLLOW) {
@@ -201,82 +201,83 @@ fn place(copied: &OwnedFd, into: &OwnedFd, volume: &Path) -> io::Result<()> {
             Err(error) => return Err(error.into()),
         }
     }
-    take_over(into, ".", &like)?;
-    fs::remove_dir_all(volume.join(COPIED))?;
+    take_over(into, &like)?;
+    safefs::remove_at(into, COPIED.as_ref())?;
     // Again for its time, which the removal has changed.
-    take_over(into, ".", &like)
-}
-
-/// Returns the names of the entries in a directory.
-fn names(dir: &OwnedFd) -> io::Result<Vec<CString>> {
-    // Of its own, as reading moves a descriptor's place.
-    let own = openat(dir, ".", OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty())?;
-    let entries: Vec<_> = nix::dir::Dir::from_fd(own)?.into_iter().collect::<Result<_, _>>()?;
-    let names = entries.iter().map(|entry| entry.file_name().to_owned());
-    Ok(names.filter(|name| !matches!(name.to_bytes(), b"." | b"..")).collect())
+    take_over(into, &like)
 }
 
 /// Copies everything inside `from`, with owners, modes, times and attributes.
-fn copy_below(from: &OwnedFd, into: &OwnedFd, depth: u32) -> io::Result<()> {
-    if depth > DEPTH_MAX {
-        return Err(io::Error::other("folders of the image are nested too deeply"));
-    }
-    for name in names(from)? {
-        let name = name.as_c_str();
-        let like = fstatat(from, name, AtFlags::AT_SYMLINK_NOFOLLOW)?;
-        let kind = SFlag::from_bits_truncate(like.st_mode & SFlag::S_IFMT.bits());
-        let mut attributes = None;
-        let private = Mode::from_bits_truncate(0o600);
-        let plain = OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-        match kind {
-            SFlag::S_IFDIR => {
-                mkdirat(into, name, Mode::from_bits_truncate(0o700))?;
-                let flags = plain | OFlag::O_DIRECTORY;
-                let inner = openat(from, name, flags, Mode::empty())?;
-                let made = openat(into, name, flags, Mode::empty())?;
-                copy_below(&inner, &made, depth + 1)?;
-                attributes = Some((inner, made));
+///
+/// Another container that has the volume mounted can change `into` at any moment.
+fn copy_below(from: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
+    let mut source = Walk::new(from, Mounts::Enter)?;
+    let mut target = Cursor::new(into, Mounts::Refuse)?;
+    while let Some(step) = source.step()? {
+        let name = match step {
+            Step::Entry(name) => {
+                let (fd, like) =
+                    safefs::find(source.dir(), &name)?.ok_or_else(|| replaced(&name))?;
+                if safefs::is_dir(&like) {
+                    safefs::create_dir(target.dir(), &name)?;
+                    if !(source.enter(&name)? && target.enter(&name)?) {
+                        return Err(replaced(&name));
+                    }
+                } else {
+                    copy_entry(&fd, &like, target.dir(), &name)?;
+                }
+                name
             }
-            SFlag::S_IFREG => {
-                let source = openat(from, name, plain, Mode::empty())?;
-                let flags = plain | OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL;
-                let copy = openat(into, name, flags, private)?;
-                io::copy(&mut File::from(source.try_clone()?), &mut File::from(copy.try_clone()?))?;
-                attributes = Some((source, copy));
+            // A directory gets its metadata last, because creating entries changes its time.
+            Step::Left(name) => {
+                let original = open_folder(source.dir(), &name)?;
+                take_over(target.dir(), &fstat(&original)?)?;
+                sys::copy_attributes(&original, target.dir())?;
+                target.leave()?;
+                name
             }
-            SFlag::S_IFLNK => symlinkat(readlinkat(from, name)?.as_os_str(), into, name)?,
-            _ => mknodat(into, name, kind, private, like.st_rdev)?,
-        }
-        take_over(into, name, &like)?;
-        // A change of the owner takes a program's capabilities away.
-        if let Some((from, into)) = attributes {
-            sys::copy_attributes(&from, &into)?;
+        };
+        if source.depth() != target.depth() {
+            return Err(replaced(&name));
         }
     }
     Ok(())
 }
 
-fn take_over<P: ?Sized + nix::NixPath>(dir: &OwnedFd, name: &P, like: &FileStat) -> io::Result<()> {
-    let (uid, gid) = (Uid::from_raw(like.st_uid), Gid::from_raw(like.st_gid));
-    fchownat(dir, name, Some(uid), Some(gid), AtFlags::AT_SYMLINK_NOFOLLOW)?;
-    if like.st_mode & SFlag::S_IFMT.bits() != SFlag::S_IFLNK.bits() {
-        // After the owner, whose change takes setuid away.
-        let mode = Mode::from_bits_truncate(like.st_mode);
-        let follow = nix::sys::stat::FchmodatFlags::FollowSymlink;
-        nix::sys::stat::fchmodat(dir, name, mode, follow)?;
+/// Copies anything but a directory.
+fn copy_entry(from: &OwnedFd, like: &FileStat, into: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    match safefs::kind(like) {
+        SFlag::S_IFREG => {
+            let mut original = safefs::open_regular(from, OFlag::empty())?;
+            let mut copy = safefs::create_file(into, name)?;
+            io::copy(&mut original, &mut copy)?;
+            let copy = OwnedFd::from(copy);
+            take_over(&copy, like)?;
+            // After the owner, whose change clears file capabilities.
+            sys::copy_attributes(&original.into(), &copy)
+        }
+        SFlag::S_IFLNK => {
+            take_over(&safefs::create_symlink(into, name, &readlinkat(from, "")?)?, like)
+        }
+        kind => take_over(&safefs::create_node(into, name, kind, like.st_rdev)?, like),
     }
+}
+
+fn replaced(name: &OsStr) -> io::Error {
+    TreeError::Replaced { name: name.display().to_string() }.into()
+}
+
+/// Gives `fd` the owner, mode and times of `like`.
+fn take_over(fd: &OwnedFd, like: &FileStat) -> io::Result<()> {
+    safefs::set_owner(fd, like.st_uid, like.st_gid)?;
+    safefs::set_mode(fd, like.st_mode)?;
     let accessed = TimeSpec::new(like.st_atime, like.st_atime_nsec);
-    let modified = TimeSpec::new(like.st_mtime, like.st_mtime_nsec);
-    utimensat(dir, name, &accessed, &modified, UtimensatFlags::NoFollowSymlink)?;
-    Ok(())
+    safefs::set_times(fd, accessed, TimeSpec::new(like.st_mtime, like.st_mtime_nsec))
 }
-
-/// Deeper than any path that the kernel takes at once.
-const DEPTH_MAX: u32 = 1_024;
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
+    use std::os::unix::fs::{MetadataExt, symlink};
 
     use super::*;
 
@@ -287,9 +288,8 @@ mod tests {
         fs::create_dir_all(image.join("srv/deep")).unwrap();
         fs::create_dir_all(&volume).unwrap();
         fs::write(image.join("srv/deep/file"), "text").unwrap();
-        fs::set_permissions(image.join("srv/deep/file"), fs::Permissions::from_mode(0o4751))
-            .unwrap();
-        fs::set_permissions(image.join("srv"), fs::Permissions::from_mode(0o750)).unwrap();
+        safefs::set_mode(File::open(image.join("srv/deep/file")).unwrap(), 0o4751).unwrap();
+        safefs::set_mode(File::open(image.join("srv")).unwrap(), 0o750).unwrap();
         symlink("../../etc/passwd", image.join("srv/link")).unwrap();
         let root = Root::open(&image).unwrap();
         let target = "/srv".into();
@@ -307,7 +307,7 @@ mod tests {
             prepare(&root, std::slice::from_ref(&volume_use)).unwrap();
             assert_eq!(fs::read_to_string(volume.join("deep/file")).unwrap(), "changed");
         }
-        fs::remove_dir_all(&dir).unwrap();
+        safefs::remove(&dir).unwrap();
     }
 
     #[test]
@@ -352,7 +352,52 @@ mod tests {
         symlink(&image, volume.join(COPIED)).unwrap();
         prepare(&root, &[volume_use]).unwrap();
         assert!(image.join("srv/a").exists() && !volume.join("srv").exists());
-        fs::remove_dir_all(&dir).unwrap();
+        safefs::remove(&dir).unwrap();
+    }
+
+    #[test]
+    fn a_volume_is_filled_from_a_tree_deeper_than_any_path() {
+        let dir = std::env::temp_dir().join(format!("shoal-deep-{}", std::process::id()));
+        let volume = dir.join("volume/_data");
+        fs::create_dir_all(&volume).unwrap();
+        let image = safefs::create_dir(File::open(&dir).unwrap(), "image".as_ref()).unwrap();
+        let last =
+            (0..1_100).fold(image, |dir, _| safefs::create_dir(dir, "deep".as_ref()).unwrap());
+        safefs::create_file(last, "file".as_ref()).unwrap().set_len(5).unwrap();
+        let target = "/image".into();
+        let volume_use =
+            VolumeUse { path: volume.clone(), fill: true, target, ..VolumeUse::default() };
+        prepare(&Root::open(&dir).unwrap(), &[volume_use]).unwrap();
+        assert_eq!(safefs::size(&volume), 5);
+        safefs::remove(&dir).unwrap();
+    }
+
+    #[test]
+    fn filling_does_not_follow_a_name_that_becomes_a_symlink() {
+        let dir = std::env::temp_dir().join(format!("shoal-swap-{}", std::process::id()));
+        let volume = dir.join("volume/_data");
+        let victim = dir.join("victim");
+        for path in [&volume, &victim, &dir.join("image/sub")] {
+            fs::create_dir_all(path).unwrap();
+        }
+        for number in 0..500 {
+            fs::write(dir.join(format!("image/sub/{number}")), "").unwrap();
+        }
+        safefs::set_mode(File::open(dir.join("image/sub")).unwrap(), 0o777).unwrap();
+        let mode = victim.metadata().unwrap().mode();
+        let target = "/image".into();
+        let volume_use =
+            VolumeUse { path: volume.clone(), fill: true, target, ..VolumeUse::default() };
+        std::thread::scope(|scope| {
+            let filling = scope.spawn(|| prepare(&Root::open(&dir).unwrap(), &[volume_use]));
+            let sub = volume.join(COPYING).join("sub");
+            while !filling.is_finished() && !sub.join("0").exists() {}
+            let _ = fs::rename(&sub, sub.with_extension("moved"));
+            let _ = symlink(&victim, &sub);
+        });
+        assert_eq!(victim.metadata().unwrap().mode(), mode);
+        assert_eq!(fs::read_dir(&victim).unwrap().count(), 0);
+        safefs::remove(&dir).unwrap();
     }
 
     #[test]
@@ -372,6 +417,6 @@ mod tests {
         // So that what is written there now is not taken for a part of it.
         assert_eq!(fs::read_dir(&volume).unwrap().count(), 0);
         nix::mount::umount2(&volume, nix::mount::MntFlags::MNT_DETACH).unwrap();
-        fs::remove_dir_all(&dir).unwrap();
+        safefs::remove(&dir).unwrap();
     }
 }

@@ -112,7 +112,7 @@ impl Cache {
         };
         let all = Vec::from_iter(locked(&self.index).folders.iter().filter_map(changed));
         for (name, uses) in all {
-            let bytes = runtime::build::directory_bytes(&self.dir.join(DIR).join(&name));
+            let bytes = safefs::size(&self.dir.join(DIR).join(&name));
             if let Some(folder) = locked(&self.index)
                 .folders
                 .get_mut(&name)
@@ -130,7 +130,7 @@ impl Cache {
             let is_known =
                 locked(&self.index).folders.contains_key(&*entry.file_name().to_string_lossy());
             if !is_known {
-                std::fs::remove_dir_all(entry.path())?;
+                safefs::remove(&entry.path())?;
             }
         }
         Ok(())

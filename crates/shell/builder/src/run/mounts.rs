@@ -134,7 +134,8 @@ impl<'a> Mounts<'a> {
     async fn copy_of(&self, source: &Selection) -> Result<Tree> {
         let (tree, source) = (self.solver.tree(source.step).await?, source.clone());
         let copy = Tree::scratch(self.solver.build.runtime())?;
-        blocking(move || duplicate(&copy, CONTENT, &tree, &source).map(|()| copy)).await
+        let room_bytes = self.solver.build.runtime().free_bytes();
+        blocking(move || duplicate(&copy, CONTENT, &tree, &source, room_bytes).map(|()| copy)).await
     }
 
     /// Gives a new cache mount its first content, whole or not at all.

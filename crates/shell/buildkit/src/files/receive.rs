@@ -8,17 +8,21 @@ use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use nix::fcntl::{AtFlags, OFlag};
 use nix::libc::{S_IFDIR, S_IFLNK, S_IFMT, S_IFREG};
-use nix::sys::stat::{Mode, SFlag, UtimensatFlags, makedev, mknod, utimensat};
+use nix::sys::stat::{SFlag, makedev};
 use nix::sys::time::{TimeSpec, TimeValLike};
+use nix::unistd::{UnlinkatFlags, linkat, unlinkat};
 use prost::Message;
+use safefs::Root;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -49,7 +53,8 @@ pub(crate) async fn receive(
     destination: Destination,
 ) -> Result<(), Status> {
     blocking(move || {
-        let root = (*destination.dir).as_ref().to_owned();
+        let dir = (*destination.dir).as_ref();
+        let root = Root::open(dir).map_err(about(dir))?;
         let (kinds, missing, last) = Default::default();
         Receiver { incoming, destination, root, bytes: 0, kinds, missing, last }.run(&requests)
     })
@@ -59,7 +64,7 @@ pub(crate) async fn receive(
 struct Receiver<P> {
     incoming: P,
     destination: Destination,
-    root: PathBuf,
+    root: Root,
     bytes: u64,
     /// File types of all entries so far.
     kinds: BTreeMap<Bytes, u32>,
@@ -87,9 +92,14 @@ impl<P: Packets> Receiver<P> {
         let (dirs, links): (Vec<_>, Vec<_>) =
             self.last.iter().partition(|stat| kind(stat) == S_IFDIR);
         for stat in links {
-            fs::hard_link(self.place(&stat.link), self.place(&stat.path))?;
+            let (from, first) = self.root.open_parent(path_of(&stat.link))?;
+            let (into, name) = self.root.open_parent(path_of(&stat.path))?;
+            linkat(from, first, into, name, AtFlags::empty()).map_err(io::Error::from)?;
         }
-        dirs.iter().rev().try_for_each(|stat| finish(&self.place(&stat.path), stat))?;
+        for stat in dirs.iter().rev() {
+            let (parent, name) = self.root.open_parent(path_of(&stat.path))?;
+            finish(safefs::create_dir(parent, name)?, stat)?;
+        }
         ask(PacketKind::Finish, vec![0])?;
         self.next()?;
         if let Some((vertex, part)) = &self.destination.progress {
@@ -108,10 +118,6 @@ impl<P: Packets> Receiver<P> {
             vertex.count(part, self.bytes, 0);
         }
         Ok(packet)
-    }
-
-    fn place(&self, name: &[u8]) -> PathBuf {
-        self.root.join(path_of(name))
     }
 
     fn check(&self, stat: &Stat) -> io::Result<()> {
@@ -136,29 +142,31 @@ impl<P: Packets> Receiver<P> {
 
     fn entry(&mut self, stat: Stat) -> io::Result<()> {
         self.check(&stat)?;
-        let (number, path) = (self.kinds.len() as u32, self.place(&stat.path));
+        let number = self.kinds.len() as u32;
+        let path = stat.path.clone();
+        let (parent, name) = self.root.open_parent(path_of(&path))?;
         self.kinds.insert(stat.path.clone(), kind(&stat));
-        match path.symlink_metadata() {
-            Ok(old) if old.is_dir() && kind(&stat) == S_IFDIR => {}
-            Ok(old) if self.destination.is_mirror && is_current(&old, &stat) => return Ok(()),
-            Ok(old) if self.destination.is_mirror => remove(&path, old.file_type())?,
+        let old = safefs::find(&parent, name)?.map(|(fd, _)| File::from(fd).metadata());
+        match old.transpose()? {
+            Some(old) if old.is_dir() && kind(&stat) == S_IFDIR => {}
+            Some(old) if self.destination.is_mirror && is_current(&old, &stat) => return Ok(()),
+            Some(_) if self.destination.is_mirror => safefs::remove_at(&parent, name)?,
             // A user's directory is not given up for a file.
-            Ok(_) => fs::remove_file(&path)?,
-            Err(_) => {}
+            Some(_) => unlinkat(&parent, name, UnlinkatFlags::NoRemoveDir)?,
+            None => {}
         }
         match kind(&stat) {
-            S_IFDIR => fs::create_dir_all(&path).map(|()| self.last.push(stat))?,
+            S_IFDIR => safefs::create_dir(&parent, name).map(|_| self.last.push(stat))?,
             S_IFREG if stat.link.is_empty() => drop(self.missing.insert(number, stat)),
             S_IFREG => self.last.push(stat),
-            S_IFLNK => symlink(path_of(&stat.link), &path).and_then(|()| finish(&path, &stat))?,
+            S_IFLNK => {
+                let target = OsStr::from_bytes(&stat.link);
+                finish(safefs::create_symlink(&parent, name, target)?, &stat)?;
+            }
             other => {
-                mknod(
-                    &path,
-                    SFlag::from_bits_truncate(other),
-                    Mode::empty(),
-                    makedev(stat.major, stat.minor),
-                )?;
-                finish(&path, &stat)?;
+                let kind = SFlag::from_bits_truncate(other);
+                let device = makedev(stat.major, stat.minor);
+                finish(safefs::create_node(&parent, name, kind, device)?, &stat)?;
             }
         }
         Ok(())
@@ -168,10 +176,10 @@ impl<P: Packets> Receiver<P> {
         let dirs =
             self.last.iter().filter(|stat| kind(stat) == S_IFDIR).map(|stat| path_of(&stat.path));
         for dir in dirs.chain([Path::new("")]) {
-            for entry in fs::read_dir(self.root.join(dir))? {
-                let entry = entry?;
-                if !self.kinds.contains_key(dir.join(entry.file_name()).as_os_str().as_bytes()) {
-                    remove(&entry.path(), entry.file_type()?)?;
+            let fd = self.root.open_plain(dir, OFlag::O_PATH | OFlag::O_DIRECTORY)?;
+            for name in safefs::names(&fd)? {
+                if !self.kinds.contains_key(dir.join(&name).as_os_str().as_bytes()) {
+                    safefs::remove_at(&fd, &name)?;
                 }
             }
         }
@@ -184,14 +192,18 @@ impl<P: Packets> Receiver<P> {
             let packet = self.next()?;
             let is_expected = packet.kind() == PacketKind::Data && open.len() <= OPEN_FILES_MAX;
             let stat = self.missing.get(&packet.id).filter(|_| is_expected).ok_or_else(broken)?;
-            let path = self.place(&stat.path);
-            let file = open.remove(&packet.id).map_or_else(|| File::create_new(&path), Ok);
-            let mut file = file.map_err(about(&path))?;
+            let path = path_of(&stat.path);
+            let create = || {
+                let (parent, name) = self.root.open_parent(path)?;
+                safefs::create_file(parent, name)
+            };
+            let file = open.remove(&packet.id).map_or_else(create, Ok);
+            let mut file = file.map_err(about(path))?;
             if packet.data.is_empty() {
-                finish(&path, stat).map_err(about(&path))?;
+                finish(&file, stat).map_err(about(path))?;
                 self.missing.remove(&packet.id);
             } else {
-                file.write_all(&packet.data).map_err(about(&path))?;
+                file.write_all(&packet.data).map_err(about(path))?;
                 open.insert(packet.id, file);
             }
         }
@@ -216,25 +228,19 @@ fn is_current(old: &fs::Metadata, stat: &Stat) -> bool {
             == (stat.unix_mode(), stat.size, stat.modified_ns)
 }
 
-fn remove(path: &Path, kind: fs::FileType) -> io::Result<()> {
-    if kind.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
-}
-
 /// The owner stays the receiver: root for a context, the user for an output.
-fn finish(path: &Path, stat: &Stat) -> io::Result<()> {
+fn finish(fd: impl AsFd, stat: &Stat) -> io::Result<()> {
     let is_portable = |key: &str| {
         key == "security.capability"
             || key.starts_with("user.") && !key.starts_with("user.overlay.")
     };
     for (key, value) in stat.xattrs.iter().filter(|(key, _)| is_portable(key)) {
         // Not every file system has them, and not every user may set them.
-        let _ = xattr::set(path, key, value);
+        let _ = safefs::set_attribute(&fd, key.as_bytes(), value);
     }
-    if kind(stat) != S_IFLNK {
-        fs::set_permissions(path, fs::Permissions::from_mode(stat.unix_mode()))?;
-    }
+    safefs::set_mode(&fd, stat.unix_mode())?;
     let time = TimeSpec::nanoseconds(stat.modified_ns.clamp(-TIME_NS_MAX, TIME_NS_MAX));
-    Ok(utimensat(nix::fcntl::AT_FDCWD, path, &time, &time, UtimensatFlags::NoFollowSymlink)?)
+    safefs::set_times(&fd, time, time)
 }
 
 const ENTRIES_MAX: usize = 2_000_000;

@@ -1,7 +1,8 @@
 //! The sending side of a directory.
 //!
 //! Owns: the walk and its filter. Does not know: the connection.
-//! Invariant: only files that were listed are read.
+//! Invariant: only files that were listed are read. A running container may be able to write the
+//! directory, so a listed name that has become a symlink or a FIFO is refused.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -10,6 +11,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use dockerfile::{Glob, Patterns};
+use nix::fcntl::OFlag;
+use safefs::{Mounts, Root, Walk};
 use tokio::sync::mpsc::Sender;
 use tonic::Status;
 
@@ -31,11 +34,12 @@ pub(crate) async fn send<P: Packets>(
     let listed = blocking(move || list(root.as_ref(), &filter, &out));
     let (mut incoming, entries) = futures::try_join!(incoming, listed)?;
     blocking(move || {
+        let root = Root::open(dir.as_ref()).map_err(about(dir.as_ref()))?;
         loop {
             let packet = next_packet(&mut incoming)?;
             match (packet.kind(), entries.get(packet.id as usize)) {
                 (PacketKind::Request, Some(entry)) => {
-                    send_content(dir.as_ref(), entry, packet.id, &outgoing)?
+                    send_content(&root, entry, packet.id, &outgoing)?
                 }
                 (PacketKind::Finish, _) => return put(&outgoing, packet).map(|()| incoming),
                 _ => {
@@ -57,7 +61,8 @@ fn list(dir: &Path, filter: &FileFilter, outgoing: &Sender<Packet>) -> Result<Ve
     let exclude = Patterns::new(&filter.exclude).map_err(Status::invalid_argument)?;
     let globs: Result<Vec<Glob>, _> = filter.paths.iter().map(|path| Glob::of_path(path)).collect();
     let globs = globs.map_err(Status::invalid_argument)?;
-    let mut entries = walk(dir, &globs, &exclude)?;
+    let root = Root::open(dir).map_err(about(dir))?;
+    let mut entries = walk(&root, &globs, &exclude)?;
     let is_followed = |(name, meta): &Entry| {
         let name = name.to_string_lossy();
         meta.is_symlink()
@@ -65,11 +70,12 @@ fn list(dir: &Path, filter: &FileFilter, outgoing: &Sender<Packet>) -> Result<Ve
     };
     // A link on a wanted path may lead anywhere in the directory.
     if entries.iter().any(is_followed) {
-        entries = walk(dir, &[], &exclude)?;
+        entries = walk(&root, &[], &exclude)?;
     }
     let mut first_names = BTreeMap::new();
     for (name, meta) in &entries {
-        let mut stat = Stat::of(&dir.join(name), name, meta).map_err(about(name))?;
+        let mut stat =
+            root.open_entry(name).and_then(|fd| Stat::of(&fd, name, meta)).map_err(about(name))?;
         if meta.is_file() && meta.nlink() > 1 {
             let first = *first_names.entry((meta.dev(), meta.ino())).or_insert(name);
             if first != name {
@@ -83,22 +89,28 @@ fn list(dir: &Path, filter: &FileFilter, outgoing: &Sender<Packet>) -> Result<Ve
 }
 
 /// Entries in the order of their components.
-fn walk(dir: &Path, globs: &[Glob], exclude: &Patterns) -> Result<Vec<Entry>, Status> {
-    let (mut entries, mut waiting) = (Vec::new(), children(dir, Path::new(""))?);
+fn walk(root: &Root, globs: &[Glob], exclude: &Patterns) -> Result<Vec<Entry>, Status> {
+    let mut entries = Vec::new();
+    let mut walk = Walk::new(root, Mounts::Enter)?;
     // Excluded directories, which are sent only if an exception applies inside.
     let mut undecided: Vec<Entry> = Vec::new();
-    while let Some(name) = waiting.pop() {
+    while let Some(last) = walk.next_name()? {
+        let name = walk.path().join(&last);
         let text = name.to_string_lossy().into_owned();
         let is_wanted = globs.is_empty()
             || globs.iter().any(|glob| glob.covers(&text) || glob.reaches_below(&text));
         if !is_wanted || exclude.excludes_tree(&text) {
             continue;
         }
-        let meta = dir.join(&name).symlink_metadata().map_err(about(&name))?;
+        safefs::check_path(&name)?;
+        let Some((fd, _)) = safefs::find(walk.dir(), &last).map_err(about(&name))? else {
+            continue;
+        };
+        let meta = File::from(fd).metadata().map_err(about(&name))?;
         if meta.is_dir() {
-            waiting.extend(children(dir, &name)?);
+            walk.enter(&last).map_err(about(&name))?;
         }
-        undecided.retain(|(above, _)| name.starts_with(above));
+        while undecided.pop_if(|(above, _)| !name.starts_with(above)).is_some() {}
         undecided.push((name, meta));
         if !exclude.excludes(&text) {
             entries.append(&mut undecided);
@@ -107,24 +119,14 @@ fn walk(dir: &Path, globs: &[Glob], exclude: &Patterns) -> Result<Vec<Entry>, St
     Ok(entries)
 }
 
-/// Last name first.
-fn children(dir: &Path, name: &Path) -> Result<Vec<PathBuf>, Status> {
-    let path = dir.join(name);
-    let names =
-        fs::read_dir(&path).and_then(|all| all.map(|entry| Ok(entry?.file_name())).collect());
-    let mut names: Vec<_> = names.map_err(about(&path))?;
-    names.sort_unstable();
-    Ok(names.iter().rev().map(|child| name.join(child)).collect())
-}
-
 fn send_content(
-    dir: &Path,
+    root: &Root,
     (name, meta): &Entry,
     id: u32,
     outgoing: &Sender<Packet>,
 ) -> Result<(), Status> {
-    let file =
-        meta.is_file().then(|| File::open(dir.join(name))).transpose().map_err(about(name))?;
+    let open = || safefs::open_regular(root.open_entry(name)?, OFlag::empty());
+    let file = meta.is_file().then(open).transpose().map_err(about(name))?;
     while let Some(file) = &file {
         let mut piece = Vec::with_capacity(PIECE_BYTES.min(meta.len() as usize));
         if file.take(PIECE_BYTES as u64).read_to_end(&mut piece).map_err(about(name))? == 0 {

@@ -43,7 +43,7 @@ async fn only_changes_travel_and_the_mirror_follows() {
     assert_eq!(transfer(from, to, all()).await.unwrap(), 0);
     fs::write(from.join("a"), "123").unwrap();
     fs::remove_file(from.join("gone")).unwrap();
-    fs::remove_dir_all(from.join("d")).unwrap();
+    safefs::remove(&from.join("d")).unwrap();
     symlink("a", from.join("d")).unwrap();
     assert_eq!(transfer(from, to, all()).await.unwrap(), 3);
     assert_eq!(fs::read_to_string(to.join("d")).unwrap(), "123");
@@ -79,4 +79,37 @@ async fn entries_that_leave_the_directory_are_refused() {
         assert!(refusal.message().contains("outside the directory"), "{refusal}");
         assert_eq!(fs::read_dir(top.path()).unwrap().count(), 1);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deep_tree_is_not_sent_but_is_removed_from_a_mirror() {
+    let deep = tempfile::tempdir().unwrap();
+    let empty = tempfile::tempdir().unwrap();
+    let top = safefs::open(deep.path()).unwrap();
+    (0..50).fold(top, |dir, _| safefs::create_dir(dir, "d".repeat(100).as_ref()).unwrap());
+    let requests = async { Ok(futures::stream::empty()) };
+    let packets = tokio::sync::mpsc::channel(1).0;
+    let sent = send(deep.path().to_owned(), FileFilter::default(), requests, packets).await;
+    assert!(sent.unwrap_err().message().ends_with("longer than the limit of 4095 bytes"));
+    transfer(empty.path(), deep.path(), FileFilter::default()).await.unwrap();
+    assert_eq!(fs::read_dir(deep.path()).unwrap().count(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listed_file_that_becomes_a_symlink_is_not_sent() {
+    let dir = tempfile::tempdir().unwrap();
+    let from = dir.path().join("from");
+    fs::create_dir(&from).unwrap();
+    fs::write(from.join("file"), "public").unwrap();
+    fs::write(dir.path().join("secret"), "secret").unwrap();
+    let (packets, mut sent) = tokio::sync::mpsc::channel(PACKETS_MAX);
+    let requests = async {
+        assert!(sent.recv().await.is_some_and(|packet: Packet| packet.stat.is_some()));
+        fs::remove_file(from.join("file")).unwrap();
+        symlink("../secret", from.join("file")).unwrap();
+        let kinds = [PacketKind::Request, PacketKind::Finish];
+        Ok(futures::stream::iter(kinds.map(|kind| Ok(Packet::of(kind, 0)))))
+    };
+    let error = send(from.clone(), FileFilter::default(), requests, packets).await.unwrap_err();
+    assert_eq!(error.message(), "file: not a regular file");
 }

@@ -154,7 +154,8 @@ pub(super) fn not_a_dockerfile(what: &str) -> Failure {
 }
 
 fn stat(path: &Path) -> io::Result<Stat> {
-    Stat::of(path, Path::new(path.file_name().unwrap_or_default()), &path.symlink_metadata()?)
+    let name = Path::new(path.file_name().unwrap_or_default());
+    Stat::of(&safefs::open(path)?, name, &path.symlink_metadata()?)
 }
 
 fn read_file(path: &Path, range: Option<proto::FileRange>) -> io::Result<Vec<u8>> {

@@ -5,9 +5,10 @@
 //! Invariant: an archive that comes from a container writes nothing outside the path that was
 //! named.
 
-use std::fs::File;
+mod archive;
+
 use std::io::{self, Read, Write};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,7 +16,6 @@ use bytes::Bytes;
 use engine::{Body, escaped};
 use http::{Method, Response, header};
 use serde::Deserialize;
-use tar::{Archive, Builder, EntryType};
 use tokio::sync::mpsc;
 
 use super::print_line;
@@ -194,17 +194,10 @@ fn only_inside(path: &str) -> bool {
 
 /// An archive of `from`, whose top has the name `top`.
 fn packed(from: PathBuf, top: Option<PathBuf>, follow: bool) -> Body {
-    from_thread(move |out| {
-        let mut archive = Builder::new(out);
-        archive.follow_symlinks(follow);
-        let top = top.unwrap_or_else(|| PathBuf::from("."));
-        let meta = if follow { from.metadata()? } else { from.symlink_metadata()? };
-        if meta.is_dir() {
-            archive.append_dir_all(&top, &from)?;
-        } else {
-            archive.append_path_with_name(&from, &top)?;
-        }
-        archive.into_inner().map(drop)
+    let top = top.unwrap_or_else(|| PathBuf::from("."));
+    from_thread(move |out| match follow {
+        true => archive::pack_following_links(&from, &top, out),
+        false => archive::pack(&from, &top, out),
     })
 }
 
@@ -249,17 +242,21 @@ async fn receive(answer: Response<Body>, path: &str, to: &str) -> Result<(), Cli
     let to = Path::new(to);
     let into_dir = to.is_dir();
     let parent = to.parent().filter(|parent| !parent.as_os_str().is_empty());
-    if !into_dir && !parent.unwrap_or(Path::new(".")).is_dir() {
+    let parent = parent.unwrap_or(Path::new("."));
+    if !into_dir && !parent.is_dir() {
         return Err(CliError::usage("TO", format!("{}: no such directory", to.display())));
     }
     // In a directory the copy keeps its name; else it gets the one that was written.
-    let base = match into_dir && !only_inside(path) && path != "/" {
-        true => to.join(Path::new(path).file_name().unwrap_or_default()),
-        false => to.to_owned(),
+    let (dir, top) = match into_dir {
+        true if only_inside(path) => (to, None),
+        true => (to, Path::new(path).file_name()),
+        false => (parent, to.file_name()),
     };
+    let dir = dir.to_owned();
+    let top = PathBuf::from(top.unwrap_or_default());
     let (sender, receiver) = mpsc::channel(PIECES_MAX);
     let unpacked = tokio::task::spawn_blocking(move || {
-        unpack(Archive::new(Came { receiver, piece: Bytes::new() }), &base)
+        archive::unpack(Came { receiver, piece: Bytes::new() }, &dir, &top)
     });
     let mut body = answer.into_body();
     while let Some(piece) = piece(&mut body).await? {
@@ -270,49 +267,6 @@ async fn receive(answer: Response<Body>, path: &str, to: &str) -> Result<(), Cli
     drop(sender);
     let unpacked = unpacked.await.map_err(|error| CliError::failed(error.to_string()))?;
     unpacked.map_err(|error| CliError::failed(format!("cannot write {}: {error}", to.display())))
-}
-
-/// The first part of each name is that of the copy's top, which has its own here. Of what is inside
-/// of a folder the top is `.`, and may be missing in the names below it.
-fn unpack(mut archive: Archive<impl Read>, base: &Path) -> io::Result<()> {
-    let wrong = |name: &Path| io::Error::other(format!("{} leads elsewhere", name.display()));
-    let below = |name: &Path, is_inside: bool| -> io::Result<PathBuf> {
-        let mut parts = name.components().filter(|part| *part != Component::CurDir);
-        if !is_inside && !name.starts_with(".") {
-            parts.next();
-        }
-        let rest: PathBuf = parts.collect();
-        let plain = rest.components().all(|part| matches!(part, Component::Normal(_)));
-        if plain { Ok(rest) } else { Err(wrong(name)) }
-    };
-    let root = base.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let root = root.unwrap_or(Path::new(".")).canonicalize()?;
-    let mut is_inside = false;
-    for entry in archive.entries()? {
-        let mut entry = entry?;
-        let name = entry.path()?.into_owned();
-        is_inside |= name.components().all(|part| part == Component::CurDir);
-        let rest = below(&name, is_inside)?;
-        let to = if rest.as_os_str().is_empty() { base.to_owned() } else { base.join(rest) };
-        // A link of the archive may have replaced a folder on the way.
-        let folder = to.parent().filter(|parent| !parent.as_os_str().is_empty());
-        if !folder.unwrap_or(Path::new(".")).canonicalize()?.starts_with(&root) {
-            return Err(wrong(&name));
-        }
-        if entry.header().entry_type() == EntryType::Link {
-            let target = entry.link_name()?.ok_or_else(|| wrong(&name))?;
-            let from = base.join(below(&target, is_inside)?);
-            let _ = std::fs::remove_file(&to);
-            std::fs::hard_link(from, &to)?;
-            continue;
-        }
-        if entry.header().entry_type() == EntryType::Regular && to.is_symlink() {
-            std::fs::remove_file(&to)?;
-        }
-        entry.set_preserve_permissions(true);
-        entry.unpack(&to)?;
-    }
-    File::open(&root).map(drop)
 }
 
 /// An answer, for a thread.
@@ -352,51 +306,5 @@ mod tests {
         assert_eq!(Side::parse("/a:b"), Side::Here("/a:b".into()));
         assert_eq!(Side::parse("file"), Side::Here("file".into()));
         assert_eq!(Side::parse("-"), Side::Stream);
-    }
-
-    fn archive(entries: &[(&str, &str)]) -> Vec<u8> {
-        let mut builder = Builder::new(Vec::new());
-        for (name, content) in entries {
-            let mut header = tar::Header::new_gnu();
-            header.set_mode(0o644);
-            header.set_size(content.len() as u64);
-            match content.strip_prefix("->") {
-                Some(target) => {
-                    header.set_entry_type(EntryType::Symlink);
-                    header.set_size(0);
-                    builder.append_link(&mut header, name, target).unwrap();
-                }
-                None if name.ends_with('/') => {
-                    header.set_entry_type(EntryType::Directory);
-                    header.set_mode(0o755);
-                    builder.append_data(&mut header, name, io::empty()).unwrap();
-                }
-                None => builder.append_data(&mut header, name, content.as_bytes()).unwrap(),
-            }
-        }
-        builder.into_inner().unwrap()
-    }
-
-    #[test]
-    fn a_copy_has_the_name_that_was_asked_for_and_stays_there() {
-        let dir = tempfile::tempdir().unwrap();
-        let good = archive(&[("etc/", ""), ("etc/a", "1"), ("etc/sub/", ""), ("etc/sub/b", "2")]);
-        let base = dir.path().join("copy");
-        unpack(Archive::new(&good[..]), &base).unwrap();
-        assert_eq!(std::fs::read_to_string(base.join("sub/b")).unwrap(), "2");
-        for names in [["./", "a", "sub/", "sub/b"], ["./", "./a", "./sub/", "./sub/b"]] {
-            let inside =
-                archive(&names.map(|name| (name, if name.ends_with('b') { "3" } else { "" })));
-            let base = dir.path().join("inside");
-            unpack(Archive::new(&inside[..]), &base).unwrap();
-            assert_eq!(std::fs::read_to_string(base.join("sub/b")).unwrap(), "3", "{names:?}");
-            std::fs::remove_dir_all(base).unwrap();
-        }
-        let outside = tempfile::tempdir().unwrap();
-        let link = format!("->{}", outside.path().display());
-        let bad = archive(&[("x/", ""), ("x/out", &link), ("x/out/file", "!")]);
-        let error = unpack(Archive::new(&bad[..]), &dir.path().join("x")).unwrap_err();
-        assert!(error.to_string().contains("leads elsewhere"), "{error}");
-        assert_eq!(std::fs::read_dir(outside.path()).unwrap().count(), 0);
     }
 }

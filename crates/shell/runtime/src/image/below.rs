@@ -15,7 +15,7 @@ use std::rc::Rc;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::{FileStat, Mode};
 
-use super::files::{OPAQUE, attribute, fd_path, find_at, is_dir, is_whiteout};
+use super::files::{OPAQUE, attribute, find_at, is_dir, is_whiteout};
 
 /// Directories of layers, the highest first.
 pub(super) struct Below {
@@ -50,22 +50,21 @@ impl Below {
     pub(super) fn names(&self, path: &Path) -> io::Result<BTreeSet<OsString>> {
         let mut names = BTreeSet::new();
         for layer in self.directory(path)?.iter() {
-            for entry in std::fs::read_dir(fd_path(layer))? {
-                names.insert(entry?.file_name());
-            }
+            names.extend(safefs::names(layer)?);
         }
         Ok(names)
     }
 
     /// The directories that are seen as one at `path`; none when it is no directory.
     fn directory(&self, path: &Path) -> io::Result<Rc<Vec<OwnedFd>>> {
-        if let Some((last, found)) = self.last.borrow().as_ref()
-            && last == path
-        {
-            return Ok(Rc::clone(found));
-        }
-        let mut found = Rc::clone(&self.layers);
-        for name in path {
+        // Continuing from the last directory keeps a descent linear in its depth.
+        let last = self.last.borrow().clone();
+        let known = last.and_then(|(last, found)| Some((path.strip_prefix(last).ok()?, found)));
+        let (rest, mut found) = known.unwrap_or_else(|| (path, Rc::clone(&self.layers)));
+        for name in rest {
+            if found.is_empty() {
+                break;
+            }
             found = Rc::new(merged(&found, name)?);
         }
         *self.last.borrow_mut() = Some((path.to_owned(), Rc::clone(&found)));

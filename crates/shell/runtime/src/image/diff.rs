@@ -4,16 +4,14 @@
 //! Does not know: how the layer is reached.
 //! Invariant: no link is followed, whatever the container does meanwhile.
 
-use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use nix::fcntl::OFlag;
-use shim::rootfs::Root;
+use safefs::{Mounts, Root, Walk};
 
-use super::files::{OPAQUE, attribute, fd_path, find_at, is_dir, is_whiteout};
+use super::files::{OPAQUE, attribute, find_at, is_dir, is_whiteout};
 use super::init::Lower;
+use super::unpack::{PATHS_BYTES_MAX, bad};
 
 const CHANGED: u8 = 0;
 const ADDED: u8 = 1;
@@ -21,33 +19,41 @@ const DELETED: u8 = 2;
 
 /// Paths with docker's number for their kind of change, sorted.
 pub(crate) fn changes(layer: &Root, Lower(below): &Lower) -> io::Result<Vec<(String, u8)>> {
-    let (mut found, mut waiting) = (Vec::new(), vec![(PathBuf::new(), false)]);
-    while let Some((path, is_hiding)) = waiting.pop() {
-        let dir = match layer.open_plain(&path, OFlag::O_PATH | OFlag::O_DIRECTORY) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-            opened => opened?,
-        };
-        // A directory that was removed and made anew has no mark for each name that it had.
-        let is_hiding = is_hiding || attribute(&dir, OPAQUE)?.as_deref() == Some(b"y");
-        let entries = std::fs::read_dir(fd_path(&dir))?;
-        let mut names: BTreeSet<OsString> = entries.flatten().map(|one| one.file_name()).collect();
-        if is_hiding {
-            names.extend(below.names(&path)?);
-        }
-        for name in names {
-            let path = path.join(&name);
-            let own = find_at(&dir, &name)?.map(|(_, stat)| stat).filter(|own| !is_whiteout(own));
-            let kind = match (own, below.find(&path)?) {
-                (Some(_), Some(_)) => CHANGED,
-                (Some(_), None) => ADDED,
-                (None, Some(_)) => DELETED,
-                (None, None) => continue,
-            };
-            found.push((Path::new("/").join(&path).display().to_string(), kind));
-            if own.is_some_and(|own| is_dir(&own)) {
-                waiting.push((path, is_hiding));
+    let mut walk = Walk::new(layer, Mounts::Enter)?;
+    let mut found = Vec::new();
+    let mut path_bytes = 0;
+    // For each level: whether the directory was removed and created again. Such a directory has no
+    // whiteouts for the names that it used to have.
+    let mut hiding = Vec::new();
+    let mut is_new_level = true;
+    loop {
+        if is_new_level {
+            hiding.truncate(walk.depth());
+            let is_hiding = hiding.last() == Some(&true)
+                || attribute(walk.dir(), OPAQUE)?.as_deref() == Some(b"y");
+            hiding.push(is_hiding);
+            if is_hiding {
+                walk.also_visit(below.names(walk.path())?);
             }
         }
+        is_new_level = false;
+        let Some(name) = walk.next_name()? else { break };
+        let path = walk.path().join(&name);
+        safefs::check_path(&path)?;
+        let own = find_at(walk.dir(), &name)?.map(|(_, stat)| stat).filter(|own| !is_whiteout(own));
+        let kind = match (own, below.find(&path)?) {
+            (Some(_), Some(_)) => CHANGED,
+            (Some(_), None) => ADDED,
+            (None, Some(_)) => DELETED,
+            (None, None) => continue,
+        };
+        path_bytes += path.as_os_str().len();
+        if path_bytes > PATHS_BYTES_MAX {
+            let limit = PATHS_BYTES_MAX >> 20;
+            return Err(bad(format!("the list of changes exceeds the limit of {limit} MiB")));
+        }
+        found.push((Path::new("/").join(&path).display().to_string(), kind));
+        is_new_level = own.is_some_and(|own| is_dir(&own)) && walk.enter(&name)?;
     }
     found.sort();
     Ok(found)

@@ -12,16 +12,15 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{AtFlags, OFlag, openat};
-use nix::sys::stat::{Mode, mkdirat};
-use nix::unistd::{linkat, symlinkat};
+use nix::fcntl::{AtFlags, OFlag};
+use nix::unistd::linkat;
 use shim::rootfs::Root;
 
 use super::compression::decompress;
 use super::files::{Attributes, find_at, is_dir, remove, set_modified};
 use super::room::Room;
-use super::tape::{Entry, Kind, Source, Tape};
-use super::unpack::{attributes, bad, clean_path, make_node, modified};
+use super::tape::{Entry, Kind, Tape};
+use super::unpack::{attributes, bad, clean_path, create, modified};
 
 /// Unpacks `archive`, compressed or not, into the directory `base` of `root`. All belongs to
 /// `owner` when there is one.
@@ -71,13 +70,15 @@ fn extract_with(
         let Some(path) = place(base, &entry.path)? else { continue };
         let into = FileLocation::of(root, &path)?;
         clear(&into, &entry, &path)?;
-        make(root, base, &into, &entry, &mut tape)?;
         if entry.kind == Kind::Link {
+            link(root, base, &into, &entry)?;
             continue;
         }
+        // The container may replace the name at any time, so the metadata goes to this descriptor.
+        let created = create(&entry, &into.parent, &into.name, &mut tape)?;
         let mut attributes: Attributes = attributes(&entry);
         (attributes.uid, attributes.gid) = owner.unwrap_or((attributes.uid, attributes.gid));
-        attributes.write(&into.parent, &into.name)?;
+        attributes.write(&created)?;
         if entry.kind == Kind::Directory {
             times.insert(path, modified(&entry));
         }
@@ -133,33 +134,10 @@ impl FileLocation {
     }
 }
 
-fn make<R: Source>(
-    root: &Root,
-    base: &Path,
-    into: &FileLocation,
-    entry: &Entry,
-    tape: &mut Tape<R>,
-) -> io::Result<()> {
-    let FileLocation { parent, name } = into;
-    match entry.kind {
-        Kind::File => {
-            let flags = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_WRONLY;
-            let mode = Mode::from_bits_truncate(0o600);
-            let fd = openat(parent, name.as_os_str(), flags | OFlag::O_CLOEXEC, mode)?;
-            tape.write_content(entry, &mut File::from(fd))
-        }
-        Kind::Directory => match mkdirat(parent, name.as_os_str(), Mode::from_bits_truncate(0o700))
-        {
-            Ok(()) | Err(nix::Error::EEXIST) => Ok(()),
-            Err(error) => Err(error.into()),
-        },
-        Kind::Symlink => Ok(symlinkat(OsStr::from_bytes(&entry.target), parent, name.as_os_str())?),
-        Kind::Link => {
-            let target = place(base, &entry.target)?.ok_or_else(|| bad("a link to a directory"))?;
-            let from = FileLocation::of(root, &target)?;
-            let (target, name) = (from.name.as_os_str(), name.as_os_str());
-            Ok(linkat(&from.parent, target, parent, name, AtFlags::empty())?)
-        }
-        Kind::Char | Kind::Block | Kind::Fifo => make_node(entry, parent, name),
-    }
+/// Creates the hard link that `entry` describes.
+fn link(root: &Root, base: &Path, into: &FileLocation, entry: &Entry) -> io::Result<()> {
+    let target = place(base, &entry.target)?.ok_or_else(|| bad("a link to a directory"))?;
+    let from = FileLocation::of(root, &target)?;
+    let flags = AtFlags::empty();
+    Ok(linkat(&from.parent, from.name.as_os_str(), &into.parent, into.name.as_os_str(), flags)?)
 }

@@ -11,10 +11,11 @@ use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use nix::sys::stat::SFlag;
+use nix::fcntl::OFlag;
+use nix::sys::stat::{SFlag, fstat};
 use shim::rootfs::{Root, resolve};
 
 use super::below::Below;
@@ -59,13 +60,13 @@ impl Lower {
         let (name, etc) = (OsStr::new("etc"), image.find(Path::new("etc"))?);
         // A directory would hide a link of the image, and all that is behind it.
         if etc.as_ref().is_none_or(|(_, stat)| is_dir(stat)) {
-            make_plain_dir(&top, name)?;
+            let dir = make_plain_dir(&top, name)?;
             for file in hostfiles::NAMES {
                 File::create(init.join(name).join(file))?;
             }
             symlink("/proc/mounts", init.join("etc/mtab"))?;
             if let Some((fd, stat)) = etc {
-                Attributes::read(&fd, &stat)?.write(&top, name)?;
+                Attributes::read(&fd, &stat)?.write(&dir)?;
             }
         }
         Self::open(store, layers, init)
@@ -80,11 +81,11 @@ impl Lower {
     ) -> io::Result<()> {
         let (image, mut parents) = (Self::open(store, layers, init)?, BTreeSet::new());
         fs::create_dir(init)?;
-        let (top, root): (OwnedFd, _) = (File::open(init)?.into(), Root::open(init)?);
+        let root = Root::open(init)?;
         for (target, wanted) in points {
             let path = image.resolve(target)?;
-            let kinds =
-                path.ancestors().map(|path| image.kind(path)).collect::<io::Result<Vec<_>>>()?;
+            let kinds = path.ancestors().map(|path| image.kind_of_resolved(path));
+            let kinds = kinds.collect::<io::Result<Vec<_>>>()?;
             // Below a file the mount itself fails, and says why.
             if kinds[0] != PathKind::Missing || kinds.contains(&PathKind::Other) {
                 continue;
@@ -96,10 +97,11 @@ impl Lower {
             parents.extend(path.ancestors().map(Path::to_owned));
         }
         for path in parents {
+            let made = root.open_plain(&path, OFlag::O_PATH | OFlag::O_NOFOLLOW)?;
             if let Some((fd, stat)) = image.0.find(&path)? {
-                Attributes::read(&fd, &stat)?.write(&top, path.as_os_str())?;
-            } else if init.join(&path).is_dir() {
-                fs::set_permissions(init.join(path), fs::Permissions::from_mode(0o755))?;
+                Attributes::read(&fd, &stat)?.write(&made)?;
+            } else if is_dir(&fstat(&made)?) {
+                safefs::set_mode(&made, 0o755)?;
             }
         }
         Ok(())
@@ -114,8 +116,11 @@ impl Lower {
 
     /// Follows links as the container would.
     pub(crate) fn kind(&self, path: &Path) -> io::Result<PathKind> {
-        let path = self.resolve(path)?;
-        Ok(match self.0.find(&path)? {
+        self.kind_of_resolved(&self.resolve(path)?)
+    }
+
+    fn kind_of_resolved(&self, path: &Path) -> io::Result<PathKind> {
+        Ok(match self.0.find(path)? {
             Some((_, stat)) if !is_dir(&stat) => PathKind::Other,
             None if path.file_name().is_some() => PathKind::Missing,
             _ => PathKind::Directory,

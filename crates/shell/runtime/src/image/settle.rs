@@ -10,21 +10,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
-use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{OFlag, openat};
+use nix::fcntl::OFlag;
 use nix::sys::stat::{FileStat, Mode, SFlag, makedev, mknodat};
 use nix::sys::time::TimeSpec;
-use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
+use nix::unistd::{UnlinkatFlags, unlinkat};
 use shim::rootfs::{Root, resolve};
 
 use super::below::Below;
 use super::files::{
-    Attributes, OPAQUE, fd_path, find_at, is_dir, kind, link_target, make_plain_dir, modified,
-    remove, set_attribute, set_modified,
+    Attributes, OPAQUE, find_at, is_dir, kind, link_target, make_plain_dir, modified, remove,
+    set_modified,
 };
 use super::unpack::{Layer, Needs, bad};
 
@@ -67,6 +66,16 @@ struct Settler {
     emptied: BTreeSet<PathBuf>,
     /// Of directories in which something was changed.
     times: BTreeMap<PathBuf, TimeSpec>,
+}
+
+/// A directory whose entries are being moved into another one.
+struct Merge {
+    from: PathBuf,
+    to: PathBuf,
+    /// Whether `to` was reached through a symlink.
+    is_link: bool,
+    /// The entries that are still to be moved.
+    names: std::vec::IntoIter<OsString>,
 }
 
 impl Settler {
@@ -148,8 +157,7 @@ impl Settler {
     fn dress(&mut self, path: &Path, fd: &OwnedFd, stat: &FileStat) -> io::Result<()> {
         let attributes = Attributes::read(fd, stat)?;
         self.times.insert(path.to_owned(), attributes.modified);
-        let parent = self.layer.open_dir(path.parent().unwrap_or(Path::new("")))?;
-        attributes.write(&parent, path.file_name().unwrap_or_default())
+        attributes.write(&self.layer.open_dir(path)?)
     }
 
     fn where_moved(&self, path: &Path) -> PathBuf {
@@ -176,28 +184,56 @@ impl Settler {
     /// Moves the content of directory `from` to `to`, its real name. Entries that the layer already
     /// has there stay.
     fn move_content(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        let (source, target) = (self.open_to_change(from)?, self.open_to_change(to)?);
-        for name in names(&source)? {
-            let (old, new) = (from.join(&name), to.join(&name));
-            match find_at(&target, &name)? {
-                None => {
-                    nix::fcntl::renameat(&source, name.as_os_str(), &target, name.as_os_str())?;
-                    self.follow(&old, &new);
-                }
-                Some((_, there)) => {
-                    let is_own_dir = find_at(&source, &name)?.is_some_and(|(_, s)| is_dir(&s));
-                    if is_own_dir && is_dir(&there) {
-                        self.move_content(&old, &new)?;
-                    } else if is_own_dir && kind(&there) == SFlag::S_IFLNK {
-                        let target = resolve(&new, |path| self.link_at(path))?;
-                        self.ensure_dir(&target)?;
-                        self.move_content(&old, &target)?;
-                        self.moved.push((old.clone(), target));
-                    }
-                    self.undescribed.remove(&old);
-                    remove(&source, &name)?;
-                }
+        let mut waiting = vec![self.begin_merge(from.to_owned(), to.to_owned(), false)?];
+        while let Some(mut merge) = waiting.pop() {
+            match self.continue_merge(&mut merge)? {
+                Some(inner) => waiting.extend([merge, inner]),
+                // The caller removes the outermost directory.
+                None if waiting.is_empty() => {}
+                None => self.finish_merge(merge)?,
             }
+        }
+        Ok(())
+    }
+
+    fn begin_merge(&mut self, from: PathBuf, to: PathBuf, is_link: bool) -> io::Result<Merge> {
+        let names = safefs::names(self.open_to_change(&from)?)?.into_iter();
+        Ok(Merge { from, to, is_link, names })
+    }
+
+    /// Moves entries until it meets a directory that exists on both sides, and returns that merge.
+    fn continue_merge(&mut self, merge: &mut Merge) -> io::Result<Option<Merge>> {
+        let source = self.open_to_change(&merge.from)?;
+        let target = self.open_to_change(&merge.to)?;
+        for name in merge.names.by_ref() {
+            let old = merge.from.join(&name);
+            let new = merge.to.join(&name);
+            let Some((_, there)) = find_at(&target, &name)? else {
+                nix::fcntl::renameat(&source, name.as_os_str(), &target, name.as_os_str())?;
+                self.follow(&old, &new);
+                continue;
+            };
+            let is_own_dir = find_at(&source, &name)?.is_some_and(|(_, stat)| is_dir(&stat));
+            if is_own_dir && is_dir(&there) {
+                return self.begin_merge(old, new, false).map(Some);
+            }
+            if is_own_dir && kind(&there) == SFlag::S_IFLNK {
+                let real = resolve(&new, |path| self.link_at(path))?;
+                self.ensure_dir(&real)?;
+                return self.begin_merge(old, real, true).map(Some);
+            }
+            self.undescribed.remove(&old);
+            remove(&source, &name)?;
+        }
+        Ok(None)
+    }
+
+    fn finish_merge(&mut self, Merge { from, to, is_link, .. }: Merge) -> io::Result<()> {
+        let (parent, name) = self.layer.0.open_parent(&from)?;
+        remove(&parent, name)?;
+        self.undescribed.remove(&from);
+        if is_link {
+            self.moved.push((from, to));
         }
         Ok(())
     }
@@ -290,7 +326,7 @@ impl Settler {
 
     fn hide_below(&self, directory: &Path) -> io::Result<()> {
         let fd = self.layer.open_dir(directory)?;
-        set_attribute(&fd_path(&fd).join("."), OPAQUE, b"y")
+        safefs::set_attribute(&fd, OPAQUE, b"y")
     }
 
     /// Only where there is something to hide.
@@ -347,24 +383,18 @@ fn target_of(found: Option<(OwnedFd, FileStat)>) -> io::Result<Option<PathBuf>> 
     }
 }
 
-fn names(directory: &OwnedFd) -> io::Result<Vec<OsString>> {
-    std::fs::read_dir(fd_path(directory))?.map(|entry| Ok(entry?.file_name())).collect()
-}
-
 /// A file, link or node with all it has.
 fn copy(from: &OwnedFd, stat: &FileStat, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
-    match kind(stat) {
+    let made = match kind(stat) {
         SFlag::S_IFREG => {
-            let flags = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_WRONLY;
-            let flags = flags | OFlag::O_CLOEXEC;
-            let to = openat(parent, name, flags, Mode::from_bits_truncate(0o600))?;
-            let mut source = OpenOptions::new().read(true).open(fd_path(from))?;
-            io::copy(&mut source, &mut File::from(to))?;
+            let mut file = safefs::create_file(parent, name)?;
+            io::copy(&mut safefs::open_regular(from, OFlag::empty())?, &mut file)?;
+            file.into()
         }
-        SFlag::S_IFLNK => symlinkat(link_target(from)?.as_path(), parent, name)?,
-        node => mknodat(parent, name, node, Mode::empty(), stat.st_rdev)?,
-    }
-    Attributes::read(from, stat)?.write(parent, name)
+        SFlag::S_IFLNK => safefs::create_symlink(parent, name, link_target(from)?.as_os_str())?,
+        node => safefs::create_node(parent, name, node, stat.st_rdev)?,
+    };
+    Attributes::read(from, stat)?.write(&made)
 }
 
 #[cfg(test)]

@@ -5,29 +5,30 @@
 //! Invariant: nothing outside the root is read, whatever links are put into it meanwhile.
 
 use std::collections::BTreeMap;
-use std::ffi::OsString;
-use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use nix::fcntl::OFlag;
 use nix::sys::stat::{FileStat, SFlag, fstat, major, minor};
 use nix::sys::statfs::fstatfs;
-use shim::rootfs::Root;
+use safefs::{Mounts, Root, Walk};
 use tar::{Builder, EntryType, Header};
 
-use super::files::{Attributes, OPAQUE, attribute, fd_path, is_whiteout, kind, link_target};
+use super::files::{
+    Attributes, OPAQUE, attribute, find_at, is_dir, is_whiteout, kind, link_target,
+};
 
 /// Writes the directory of a layer as its archive.
 pub(super) fn write_layer(files: &Path, out: &mut dyn Write) -> io::Result<()> {
-    write(TreePart::whole(Root::open(files)?), Source::Stored, out)
+    write(&TreePart::whole(Root::open(files)?), Source::Stored, out)
 }
 
 /// Writes a container's own layer, which may change meanwhile.
 pub(crate) fn write_own_layer(root: Root, out: &mut dyn Write) -> io::Result<()> {
-    write(TreePart::whole(root), Source::Own, out)
+    write(&TreePart::whole(root), Source::Own, out)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,86 +57,116 @@ impl TreePart {
     pub(crate) fn whole(root: Root) -> Self {
         Self { root, from: PathBuf::from("."), top: PathBuf::new() }
     }
+
+    /// Looks for a path that is too long for an archive.
+    ///
+    /// Once a response is streaming, an error reaches the client only as a broken connection. This
+    /// finds the problem while it can still be explained. It stops after [`CHECK_LIMIT`] so that a
+    /// huge volume doesn't delay the response; writing the archive enforces the limit anyway.
+    pub(crate) fn check_paths(&self) -> io::Result<()> {
+        let deadline = Instant::now() + CHECK_LIMIT;
+        self.visit(Source::Seen, |_, fd, stat| {
+            Ok(is_dir(stat) && Instant::now() < deadline && !is_of_kernel(fd)?)
+        })
+    }
+
+    /// Calls `each` for every entry: directories before their contents, and names in byte order.
+    /// A directory is entered if `each` returns `true`.
+    fn visit(
+        &self,
+        source: Source,
+        mut each: impl FnMut(&Path, &OwnedFd, &FileStat) -> io::Result<bool>,
+    ) -> io::Result<()> {
+        // A container may delete files at any time, but a stored layer must be complete.
+        let vanished = || match source {
+            Source::Stored => Err(io::Error::from(io::ErrorKind::NotFound)),
+            Source::Own | Source::Seen => Ok(()),
+        };
+        let top = match self.root.open_plain(&self.from, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return vanished(),
+            top => top?,
+        };
+        if !each(&self.from, &top, &fstat(&top)?)? {
+            return Ok(());
+        }
+        let base = self.from.strip_prefix(".").unwrap_or(&self.from);
+        let mut walk = Walk::new(&top, Mounts::Enter)?;
+        while let Some(name) = walk.next_name()? {
+            let path = base.join(walk.path()).join(&name);
+            safefs::check_path(&path)?;
+            let is_there = match find_at(walk.dir(), &name)? {
+                Some((fd, stat)) => !each(&path, &fd, &stat)? || walk.enter(&name)?,
+                None => false,
+            };
+            if !is_there {
+                vanished()?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Writes what a container sees, which may change meanwhile.
 pub(crate) fn write_seen(seen: TreePart, out: &mut dyn Write) -> io::Result<()> {
-    write(seen, Source::Seen, out)
+    write(&seen, Source::Seen, out)
 }
 
-fn write(seen: TreePart, source: Source, out: &mut dyn Write) -> io::Result<()> {
-    // A directory comes before what is in it, and names in their order.
-    let mut waiting = vec![seen.from.clone()];
-    let (is_layer, may_change) = (source != Source::Seen, source != Source::Stored);
-    let mut layer =
-        Tree { seen, is_layer, may_change, archive: Builder::new(out), linked: BTreeMap::new() };
-    while let Some(path) = waiting.pop() {
-        let mut inside = layer.add(&path)?;
-        inside.sort_by(|a, b| b.cmp(a));
-        let folder = path.strip_prefix(".").unwrap_or(&path);
-        waiting.extend(inside.into_iter().map(|name| folder.join(name)));
-    }
-    layer.archive.into_inner().map(drop)
+fn write(seen: &TreePart, source: Source, out: &mut dyn Write) -> io::Result<()> {
+    let is_layer = source != Source::Seen;
+    let mut tree = Tree { seen, is_layer, archive: Builder::new(out), linked: BTreeMap::new() };
+    seen.visit(source, |path, fd, stat| tree.add(path, fd, stat))?;
+    tree.archive.into_inner().map(drop)
 }
 
-struct Tree<'a> {
-    seen: TreePart,
+struct Tree<'a, 'b> {
+    seen: &'a TreePart,
     /// Signs of overlayfs are marks for lower layers; else they are not seen.
     is_layer: bool,
-    may_change: bool,
-    archive: Builder<&'a mut dyn Write>,
+    archive: Builder<&'b mut dyn Write>,
     /// First names of files that have several.
     linked: BTreeMap<(u64, u64), PathBuf>,
 }
 
-impl Tree<'_> {
-    /// Adds one entry; gives the names in a directory.
-    fn add(&mut self, path: &Path) -> io::Result<Vec<OsString>> {
-        // Without links on the way: a program inside may put one there while this reads.
-        let fd = match self.seen.root.open_plain(path, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
-            // It was removed since its directory was read.
-            Err(error) if self.may_change && error.kind() == io::ErrorKind::NotFound => {
-                return Ok(Vec::new());
-            }
-            opened => opened?,
-        };
-        let stat = fstat(&fd)?;
-        if self.is_layer && is_whiteout(&stat) {
+impl Tree<'_, '_> {
+    /// Adds one entry. Returns `true` for a directory whose contents belong in the archive.
+    fn add(&mut self, path: &Path, fd: &OwnedFd, stat: &FileStat) -> io::Result<bool> {
+        if self.is_layer && is_whiteout(stat) {
             self.mark(path.parent(), path.file_name().unwrap_or_default().as_bytes())?;
-            return Ok(Vec::new());
+            return Ok(false);
         }
-        let attributes = Attributes::read(&fd, &stat)?;
+        let attributes = Attributes::read(fd, stat)?;
         let mut header = header(&attributes);
         let file = (stat.st_dev, stat.st_ino);
-        if kind(&stat) != SFlag::S_IFDIR && stat.st_nlink > 1 {
+        if kind(stat) != SFlag::S_IFDIR && stat.st_nlink > 1 {
             if let Some(first) = self.linked.get(&file) {
                 let first = first.clone();
                 header.set_entry_type(EntryType::Link);
                 self.name(Vec::new(), &mut header, path, Some(&self.named(&first)))?;
                 self.put_link(&mut header, path, &first)?;
-                return Ok(Vec::new());
+                return Ok(false);
             }
             self.linked.insert(file, path.to_owned());
         }
-        match kind(&stat) {
-            SFlag::S_IFDIR => return self.directory(path, &fd, &attributes, header),
+        match kind(stat) {
+            SFlag::S_IFDIR => return self.directory(path, fd, &attributes, header),
             SFlag::S_IFREG => {
                 self.describe(&attributes, &mut header, path, None)?;
                 let size = u64::try_from(stat.st_size).unwrap_or_default();
                 header.set_size(size);
                 // As long as the header says, also if somebody changes it.
-                let content = File::open(fd_path(&fd))?.chain(io::repeat(0)).take(size);
+                let content =
+                    safefs::open_regular(fd, OFlag::empty())?.chain(io::repeat(0)).take(size);
                 self.put(&mut header, path, content)?;
             }
             SFlag::S_IFLNK => {
-                let target = link_target(&fd)?;
+                let target = link_target(fd)?;
                 self.describe(&attributes, &mut header, path, Some(&target))?;
                 header.set_entry_type(EntryType::Symlink);
                 self.put_link(&mut header, path, &target)?;
             }
-            other => self.special(path, &attributes, header, (other, &stat))?,
+            other => self.special(path, &attributes, header, (other, stat))?,
         }
-        Ok(Vec::new())
+        Ok(false)
     }
 
     fn directory(
@@ -144,7 +175,7 @@ impl Tree<'_> {
         fd: &OwnedFd,
         attributes: &Attributes,
         mut header: Header,
-    ) -> io::Result<Vec<OsString>> {
+    ) -> io::Result<bool> {
         if self.is_layer || !self.named(path).as_os_str().is_empty() {
             // The name ends with a slash.
             self.describe(attributes, &mut header, &path.join(""), None)?;
@@ -154,11 +185,7 @@ impl Tree<'_> {
         if self.is_layer && attribute(fd, OPAQUE)?.as_deref() == Some(b"y") {
             self.mark(Some(path), b".wh..opq")?;
         }
-        if !self.is_layer && OF_KERNEL.contains(&fstatfs(fd)?.filesystem_type().0) {
-            return Ok(Vec::new());
-        }
-        let entries = std::fs::read_dir(fd_path(fd))?;
-        entries.map(|entry| entry.map(|entry| entry.file_name())).collect()
+        Ok(self.is_layer || !is_of_kernel(fd)?)
     }
 
     /// A device or a pipe; a socket is nothing without its program.
@@ -184,7 +211,7 @@ impl Tree<'_> {
 
     /// The name of a path in the archive.
     fn named(&self, path: &Path) -> PathBuf {
-        let TreePart { from, top, .. } = &self.seen;
+        let TreePart { from, top, .. } = self.seen;
         match path.strip_prefix(from) {
             Ok(rest) if rest.as_os_str().is_empty() => top.clone(),
             Ok(rest) => top.join(rest),
@@ -289,6 +316,12 @@ fn moment(seconds: i64, nanos: i64) -> String {
     let (sign, total) = (if total < 0 { "-" } else { "" }, total.unsigned_abs());
     format!("{sign}{}.{:09}", total / 1_000_000_000, total % 1_000_000_000)
 }
+
+fn is_of_kernel(dir: &OwnedFd) -> io::Result<bool> {
+    Ok(OF_KERNEL.contains(&fstatfs(dir)?.filesystem_type().0))
+}
+
+const CHECK_LIMIT: Duration = Duration::from_secs(3);
 
 /// File systems whose files are no data: proc, sysfs, both versions of cgroups, devpts, mqueue.
 const OF_KERNEL: [i64; 6] = [0x9fa0, 0x6265_6572, 0x27_e0eb, 0x6367_7270, 0x1cd1, 0x1980_0202];

@@ -15,10 +15,10 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Component, Path, PathBuf};
 
-use nix::fcntl::{AtFlags, OFlag, openat};
-use nix::sys::stat::{Mode, SFlag, makedev, mkdirat, mknodat};
+use nix::fcntl::{AtFlags, OFlag};
+use nix::sys::stat::{SFlag, makedev};
 use nix::sys::time::TimeSpec;
-use nix::unistd::{linkat, symlinkat};
+use nix::unistd::linkat;
 use shim::rootfs::{Root, resolve};
 
 use super::compression::decompress;
@@ -84,6 +84,7 @@ fn unpack(archive: impl Read, dest: &Path, outline: &mut dyn Write) -> io::Resul
         needs: Needs::default(),
         bytes: 0,
         entries: 0,
+        path_bytes: 0,
         room: Room::new(dest),
     };
     let mut tape = Tape::new(&mut plain);
@@ -96,7 +97,10 @@ fn unpack(archive: impl Read, dest: &Path, outline: &mut dyn Write) -> io::Resul
             outline.borrow_mut().file(&path, entry.stored)?;
         }
         unpacker.add(&entry, &path, &mut tape).map_err(|error| {
-            io::Error::new(error.kind(), EntryError { path: path.display().to_string(), error })
+            io::Error::new(
+                error.kind(),
+                EntryError { path: safefs::abbreviate(&path, SHOWN_BYTES_MAX), error },
+            )
         })?;
     }
     unpacker.finish()?;
@@ -165,6 +169,8 @@ struct Unpacker {
     needs: Needs,
     bytes: u64,
     entries: u64,
+    /// Total length of the paths in `dir_times` and `needs`.
+    path_bytes: usize,
     room: Room,
 }
 
@@ -181,10 +187,12 @@ impl Unpacker {
         let Some(name) = path.file_name() else { return Ok(()) };
         let directory = path.parent().unwrap_or(Path::new(""));
         if let Some(hidden) = name.as_bytes().strip_prefix(b".wh.") {
+            self.count_path(&path)?;
             return self.remove_below(directory, hidden);
         }
         if entry.kind == Kind::Char && entry.device == (0, 0) {
             // How overlayfs marks it, in an archive of its own directory.
+            self.count_path(&path)?;
             self.needs.removed.insert(path);
             return Ok(());
         }
@@ -192,6 +200,19 @@ impl Unpacker {
         let result = self.make(entry, &directory.join(name), &parent, name, tape);
         self.parent = Some((written, directory, parent));
         result
+    }
+
+    /// Accounts for a path that stays in memory. A single entry can imply thousands of parent
+    /// directories, so the number of entries is not enough of a limit.
+    fn count_path(&mut self, path: &Path) -> io::Result<()> {
+        self.path_bytes += path.as_os_str().len();
+        if self.path_bytes > PATHS_BYTES_MAX {
+            let limit = PATHS_BYTES_MAX >> 20;
+            return Err(bad(format!(
+                "the layer's directory paths exceed the limit of {limit} MiB"
+            )));
+        }
+        Ok(())
     }
 
     /// `hidden` is what follows `.wh.` in the entry's name.
@@ -226,6 +247,7 @@ impl Unpacker {
                         remove(&parent, name)?;
                     }
                     make_plain_dir(&parent, name)?;
+                    self.count_path(&walked)?;
                     self.needs.parents.insert(walked.clone());
                     self.layer.open_dir(&walked)?
                 }
@@ -248,26 +270,15 @@ impl Unpacker {
         if !stays {
             remove(parent, name)?;
         }
-        match entry.kind {
-            Kind::File => {
-                let flags = OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_WRONLY;
-                let flags = flags | OFlag::O_CLOEXEC;
-                let fd = openat(parent, name, flags, Mode::from_bits_truncate(0o600))?;
-                tape.write_content(entry, &mut File::from(fd))?;
-            }
-            Kind::Directory => {
-                match mkdirat(parent, name, Mode::from_bits_truncate(0o700)) {
-                    Ok(()) | Err(nix::Error::EEXIST) => {}
-                    Err(error) => return Err(error.into()),
-                }
-                self.needs.parents.remove(path);
-                self.dir_times.insert(path.to_owned(), modified(entry));
-            }
-            Kind::Symlink => symlinkat(OsStr::from_bytes(&entry.target), parent, name)?,
-            Kind::Link => return self.link(entry, path, parent, name),
-            Kind::Char | Kind::Block | Kind::Fifo => make_node(entry, parent, name)?,
+        if entry.kind == Kind::Link {
+            return self.link(entry, path, parent, name);
         }
-        attributes(entry).write(parent, name)
+        if entry.kind == Kind::Directory {
+            self.count_path(path)?;
+            self.needs.parents.remove(path);
+            self.dir_times.insert(path.to_owned(), modified(entry));
+        }
+        attributes(entry).write(&create(entry, parent, name, tape)?)
     }
 
     /// The target itself, never what it points to.
@@ -286,6 +297,8 @@ impl Unpacker {
         if self.layer.find(&target)?.is_some_and(|(_, stat)| !is_dir(&stat)) {
             return self.layer.link(&target, parent, name);
         }
+        self.count_path(path)?;
+        self.count_path(&target)?;
         self.needs.links.insert(path.to_owned(), (self.entries, target));
         Ok(())
     }
@@ -311,7 +324,7 @@ impl Unpacker {
     }
 }
 
-/// Relative, without `.`; `..` is refused.
+/// Relative, without `.`. Refuses `..`, and paths that are too long.
 pub(super) fn clean_path(path: &Path) -> io::Result<PathBuf> {
     let mut clean = PathBuf::new();
     for component in path.components() {
@@ -319,22 +332,36 @@ pub(super) fn clean_path(path: &Path) -> io::Result<PathBuf> {
             Component::Normal(name) => clean.push(name),
             Component::RootDir | Component::CurDir => {}
             Component::ParentDir | Component::Prefix(_) => {
-                return Err(bad(format!("path {} leads out of the layer", path.display())));
+                let path = safefs::abbreviate(path, SHOWN_BYTES_MAX);
+                return Err(bad(format!("path {path} leads out of the layer")));
             }
         }
     }
+    safefs::check_path(&clean)?;
     Ok(clean)
 }
 
-pub(super) fn make_node(entry: &Entry, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
-    let (major, minor) = entry.device;
-    let device = makedev(major.into(), minor.into());
-    let kind = match entry.kind {
-        Kind::Char => SFlag::S_IFCHR,
-        Kind::Block => SFlag::S_IFBLK,
-        _ => SFlag::S_IFIFO,
-    };
-    Ok(mknodat(parent, name, kind, Mode::empty(), device)?)
+/// Creates an entry with its content, and returns its descriptor. The caller creates hard links.
+pub(super) fn create<R: Source>(
+    entry: &Entry,
+    parent: &OwnedFd,
+    name: &OsStr,
+    tape: &mut Tape<R>,
+) -> io::Result<OwnedFd> {
+    let device = makedev(entry.device.0.into(), entry.device.1.into());
+    match entry.kind {
+        Kind::File => {
+            let mut file = safefs::create_file(parent, name)?;
+            tape.write_content(entry, &mut file)?;
+            Ok(file.into())
+        }
+        Kind::Directory => safefs::create_dir(parent, name),
+        Kind::Symlink => safefs::create_symlink(parent, name, OsStr::from_bytes(&entry.target)),
+        Kind::Char => safefs::create_node(parent, name, SFlag::S_IFCHR, device),
+        Kind::Block => safefs::create_node(parent, name, SFlag::S_IFBLK, device),
+        Kind::Fifo => safefs::create_node(parent, name, SFlag::S_IFIFO, 0),
+        Kind::Link => Err(bad("a hard link has no content")),
+    }
 }
 
 pub(super) fn attributes(entry: &Entry) -> Attributes {
@@ -344,7 +371,6 @@ pub(super) fn attributes(entry: &Entry) -> Attributes {
         gid: entry.gid,
         mode: entry.mode,
         modified: modified(entry),
-        is_link: entry.kind == Kind::Symlink,
         extended: allowed.cloned().collect(),
     }
 }
@@ -363,6 +389,12 @@ const BYTES_MAX: u64 = 256 * 1024 * 1024 * 1024;
 
 /// Each is kept in memory until the layer is settled.
 const NEEDS_MAX: usize = 1_000_000;
+
+/// For paths that are kept in memory: enough for two million directories with typical names.
+pub(super) const PATHS_BYTES_MAX: usize = 256 << 20;
+
+/// An archive's path can be a megabyte long, which is too much for an error message.
+const SHOWN_BYTES_MAX: usize = 512;
 
 #[cfg(test)]
 #[path = "unpack_tests.rs"]

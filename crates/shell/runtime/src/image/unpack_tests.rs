@@ -251,3 +251,40 @@ fn a_cut_archive_is_refused() {
     let archive = Archive::new().entry(EntryType::Regular, "f", 0o644, &[7; 4096]).bytes();
     assert!(unpack(&archive[..2000]).1.is_err());
 }
+
+/// An archive of empty files, whose paths can have any length.
+fn files_at(paths: &[String]) -> Vec<u8> {
+    let mut archive = Archive::new();
+    for path in paths {
+        archive = archive.xattrs(&[("path", path.as_bytes())]);
+        archive = archive.entry(EntryType::Regular, "x", 0o644, b"");
+    }
+    archive.bytes()
+}
+
+#[test]
+fn a_path_25000_levels_deep_is_refused_with_the_limit() {
+    for name in ["file", ".wh.file"] {
+        let error = unpack(&files_at(&["d/".repeat(25_000) + name])).1.unwrap_err();
+        let text = base::chain(&error).to_string();
+        assert!(
+            text.ends_with("longer than the limit of 4095 bytes") && text.len() < 999,
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn deep_directories_are_merged_through_a_symlink_with_a_small_stack() {
+    let below = tempfile::tempdir().unwrap();
+    std::fs::create_dir(below.path().join("real")).unwrap();
+    std::os::unix::fs::symlink("real", below.path().join("link")).unwrap();
+    let deep = "d/".repeat(300);
+    let (dir, result) = unpack(&files_at(&[format!("link/{deep}a"), format!("real/{deep}b")]));
+    let work = || settle(dir.path(), result.unwrap().needs, &[below.path().to_owned()]).unwrap();
+    std::thread::scope(|scope| {
+        std::thread::Builder::new().stack_size(128 << 10).spawn_scoped(scope, work).unwrap();
+    });
+    assert_eq!(std::fs::read_dir(dir.path().join("real").join(deep)).unwrap().count(), 2);
+    assert!(!dir.path().join("link").exists());
+}

@@ -426,7 +426,7 @@ async fn what_has_no_record_is_ended() {
     let mut host = Host::new().await;
     host.start(&shell("orphan", "sleep 1000")).await.unwrap();
     let pid = host.pid("orphan").await;
-    std::fs::remove_dir_all(host.data_dir().join("containers/orphan")).unwrap();
+    safefs::remove(&host.data_dir().join("containers/orphan")).unwrap();
     host.reopen().await;
     assert!(host.runtime.observe().await.unwrap().is_empty());
     assert!(Cgroups::detect().unwrap().dirs(&host.group().join("orphan")).is_empty());

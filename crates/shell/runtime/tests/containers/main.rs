@@ -9,6 +9,7 @@ mod devices;
 mod exec;
 mod fields;
 mod files;
+mod hostile_trees;
 mod images;
 mod life;
 mod logs;
@@ -39,6 +40,7 @@ fn main() -> ExitCode {
         devices::TESTS,
         exec::TESTS,
         files::TESTS,
+        hostile_trees::TESTS,
         security::TESTS,
         images::TESTS,
         registry::TESTS,

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::MetadataExt;
 
-use ports::runtime::ContainerConfig;
+use ports::runtime::{ContainerConfig, MountedDataFile, Runtime};
 
 use crate::support::{
     Host, append, base_layer, block_on, config_json, eventually, image_archive, probe, shell, with,
@@ -19,6 +19,10 @@ pub(crate) const TESTS: &[crate::Test] = &[
     ("groups_of_the_daemon_stay_outside", || block_on(groups_stay_outside())),
     ("apparmor_confines_by_default", || block_on(apparmor_confines())),
     ("kernel_files_are_masked", || block_on(kernel_files_are_masked())),
+    (
+        "the_daemons_files_and_other_tasks_secrets_are_out_of_reach",
+        || block_on(others_are_hidden()),
+    ),
 ];
 
 /// Prints the process's own status, without a shell that would change it.
@@ -177,6 +181,41 @@ async fn kernel_files_are_masked() {
     let (_, output) = host.run(&shell("a", script)).await;
     let words: Vec<&str> = output.lines().filter(|l| matches!(*l, "0" | "refused")).collect();
     assert_eq!(words, ["0", "0", "refused", "refused", "refused", "refused"], "{output}");
+}
+
+async fn others_are_hidden() {
+    let host = Host::new().await;
+    let socket = host.run_dir().join("shoal.sock");
+    let _listener = std::os::unix::net::UnixListener::bind(&socket).unwrap();
+    let owner = with(shell("owner", "cat /run/secrets/key; sleep 1000"), |c| {
+        c.spec.secrets = vec![types::FileReference {
+            id: types::DataId::MIN,
+            name: "key".into(),
+            target: "/run/secrets/key".into(),
+            uid: "0".into(),
+            gid: "0".into(),
+            mode: 0o444,
+            in_place: false,
+        }];
+    });
+    host.runtime.create(&owner).await.unwrap();
+    let content = std::sync::Arc::new(types::DataContent(b"hunter2\n".to_vec()));
+    let secret = MountedDataFile { number: 0, uid: 0, gid: 0, mode: 0o444, content };
+    host.runtime.give("owner", vec![secret]).await.unwrap();
+    host.runtime.start("owner").await.unwrap();
+    eventually("the secret", async || host.output("owner").await == "hunter2\n").await;
+    let paths = [
+        socket.display().to_string(),
+        host.data_dir().display().to_string(),
+        "/run/secrets/key".to_owned(),
+        format!("/proc/{}/root/run/secrets/key", host.pid("owner").await),
+    ];
+    let script = format!(
+        "for root in / /proc/[0-9]*/root /proc/[0-9]*/cwd/../../..; do for path in {}; do \
+           test -e $root/$path && echo FOUND $root/$path; done; done; echo /proc/[0-9]*",
+        paths.join(" ")
+    );
+    assert_eq!(host.run(&shell("other", &script)).await.1, "/proc/1\n");
 }
 
 async fn limits_cannot_be_raised() {

@@ -108,7 +108,7 @@ async fn runs_of_another_boot_are_lost() {
         std::fs::write(record, text.replace(host.runtime.boot_id(), "earlier")).unwrap();
     }
     std::fs::remove_file(host.data_dir().join("containers/ran/exit.json")).unwrap();
-    std::fs::remove_dir_all(host.run_dir().join("containers")).unwrap();
+    safefs::remove(&host.run_dir().join("containers")).unwrap();
     host.reopen().await;
     assert_eq!(host.seen("new"), (0, ContainerState::Created));
     assert_eq!(host.seen("ran"), (1, ContainerState::Lost));

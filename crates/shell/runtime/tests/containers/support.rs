@@ -192,7 +192,7 @@ fn template() -> &'static Path {
 /// At the end of all tests.
 pub(crate) fn remove_template() {
     let name = format!("shoal-template-{}", std::process::id());
-    let _ = std::fs::remove_dir_all(std::env::temp_dir().join(name));
+    let _ = safefs::remove(&std::env::temp_dir().join(name));
 }
 
 fn copy(from: &Path, into: &Path) {

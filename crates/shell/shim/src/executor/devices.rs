@@ -8,9 +8,8 @@
 use std::io;
 use std::path::Path;
 
-use nix::fcntl::AtFlags;
-use nix::sys::stat::{FchmodatFlags, Mode, SFlag, fchmodat, makedev, mknodat};
-use nix::unistd::{Gid, Uid, UnlinkatFlags, fchownat, symlinkat, unlinkat};
+use nix::sys::stat::{SFlag, makedev};
+use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
 
 use super::{Failure, NOT_STARTED};
 use crate::oci::{Config, Device};
@@ -58,17 +57,14 @@ fn make_node(root: &Root, device: &Device) -> Result<(), Failure> {
             return Err(io::ErrorKind::InvalidInput.into());
         };
         let parent = root.open_or_make_dir(parent)?;
-        let mode = Mode::from_bits_truncate(device.file_mode.unwrap_or(0o666));
-        match mknodat(&parent, name, kind, mode, makedev(device.major as u64, device.minor as u64))
-        {
-            Err(nix::Error::EEXIST) => return Ok(()),
-            made => made?,
-        }
-        // The mask of new files may have taken some of it away.
-        fchmodat(&parent, name, mode, FchmodatFlags::FollowSymlink)?;
-        let owner = (device.uid.map(Uid::from_raw), device.gid.map(Gid::from_raw));
-        fchownat(&parent, name, owner.0, owner.1, AtFlags::AT_SYMLINK_NOFOLLOW)?;
-        Ok(())
+        let number = makedev(device.major as u64, device.minor as u64);
+        let node = match safefs::create_node(&parent, name, kind, number) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
+            node => node?,
+        };
+        safefs::set_mode(&node, device.file_mode.unwrap_or(0o666))?;
+        // chown(2) leaves an id of -1 unchanged.
+        safefs::set_owner(&node, device.uid.unwrap_or(u32::MAX), device.gid.unwrap_or(u32::MAX))
     };
     made().map_err(Failure::at(format_args!("make {}", device.path.display())))?;
     Ok(())

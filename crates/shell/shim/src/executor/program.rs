@@ -123,7 +123,7 @@ mod tests {
         std::fs::create_dir_all(&dir).unwrap();
         let plain = dir.join("plain");
         std::fs::write(&plain, "text").unwrap();
-        std::fs::set_permissions(&plain, PermissionsExt::from_mode(0o644)).unwrap();
+        safefs::set_mode(safefs::open(&plain).unwrap(), 0o644).unwrap();
         let (dir_text, plain_text) = (dir.to_str().unwrap(), plain.to_str().unwrap());
         let path = format!("/nonexistent:{dir_text}");
         for (name, code, message) in [
@@ -136,8 +136,8 @@ mod tests {
         ] {
             assert_eq!(find_program(name, &path), Err(Failure::new(code, message)));
         }
-        std::fs::set_permissions(&plain, PermissionsExt::from_mode(0o755)).unwrap();
+        safefs::set_mode(safefs::open(&plain).unwrap(), 0o755).unwrap();
         assert_eq!(find_program("plain", &path), Ok(plain_text.to_owned()));
-        std::fs::remove_dir_all(&dir).unwrap();
+        safefs::remove(&dir).unwrap();
     }
 }

@@ -6,7 +6,7 @@ use std::ffi::CStr;
 use std::fs;
 use std::io::Read;
 use std::os::fd::{FromRawFd, OwnedFd};
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -55,9 +55,9 @@ pub(crate) fn prepare() {
     for dir in ["proc", "dev", "sys", "etc", "tmp", "bin", "dir", "closed", "run"] {
         fs::create_dir_all(image.join(dir)).unwrap();
     }
-    fs::set_permissions(image.join("tmp"), fs::Permissions::from_mode(0o1777)).unwrap();
-    fs::set_permissions(image.join("closed"), fs::Permissions::from_mode(0o700)).unwrap();
-    std::os::unix::fs::chown(image.join("closed"), Some(1_000), Some(1_000)).unwrap();
+    safefs::set_mode(safefs::open(&image.join("tmp")).unwrap(), 0o1777).unwrap();
+    safefs::set_mode(safefs::open(&image.join("closed")).unwrap(), 0o700).unwrap();
+    safefs::set_owner(safefs::open(&image.join("closed")).unwrap(), 1_000, 1_000).unwrap();
     fs::write(image.join("etc/passwd"), "root:x:0:0:root:/root:/bin/sh\n").unwrap();
     symlink("/dir", image.join("link")).unwrap();
     symlink("/etc/missing", image.join("dangling")).unwrap();
@@ -87,7 +87,7 @@ pub(crate) fn prepare() {
 }
 
 pub(crate) fn remove() {
-    fs::remove_dir_all(top()).unwrap();
+    safefs::remove(&top()).unwrap();
     let cgroups = Cgroups::detect().unwrap();
     cgroups.remove(&group_parent(), Duration::from_secs(10)).unwrap();
 }
@@ -225,7 +225,7 @@ impl Drop for Bundle {
         let group = &self.config.linux.cgroups_path;
         let limit = Duration::from_secs(10);
         let _ = cgroups.kill(group, limit).and_then(|()| cgroups.remove(group, limit));
-        let _ = fs::remove_dir_all(&self.dir);
+        let _ = safefs::remove(&self.dir);
     }
 }
 

@@ -45,7 +45,7 @@ pub(crate) fn prepare() {
 }
 
 pub(crate) fn remove() {
-    fs::remove_dir_all(top()).unwrap();
+    safefs::remove(&top()).unwrap();
     Cgroups::detect().unwrap().remove(&group_parent(), LIMIT).unwrap();
 }
 

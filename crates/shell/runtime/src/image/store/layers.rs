@@ -187,8 +187,9 @@ impl ImageStore {
 
     /// Takes the upper directory of an overlay as a layer, and answers its digest too.
     pub(crate) fn adopt(&self, upper: &Path) -> Result<(Loose, String), RuntimeError> {
-        let (ingest, trash, bytes) =
-            (self.ingest_path()?, self.trash_dir(), crate::facts::bytes_below(upper));
+        let ingest = self.ingest_path()?;
+        let trash = self.trash_dir();
+        let bytes = safefs::size(upper);
         let loose = Loose { ingest, trash, needs: Needs::default(), bytes, held: None };
         let (files, mut measure) = (loose.ingest.join(FILES_DIR), Measure::default());
         fs::rename(upper, &files)

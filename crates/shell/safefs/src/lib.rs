@@ -1,0 +1,80 @@
+//! File operations on trees that a container, an image or a build context can write.
+//!
+//! Such a tree may be arbitrarily deep, and any name in it may turn into a symlink, a FIFO or a
+//! device between two system calls. So everything here works on descriptors, nothing recurses, and
+//! only a few descriptors are open at a time. `clippy.toml` bans the path-based alternatives.
+//!
+//! - [`Root`] looks up paths without leaving a directory.
+//! - [`find`] and the `create_*` functions return a descriptor of one entry, and the `set_*`
+//!   functions change the inode behind it.
+//! - [`Walk`] visits a tree of any depth. [`remove`] and [`size`] are built on it.
+//!
+//! All calls block. None starts a thread, so the shim can use them.
+
+mod entry;
+mod remove;
+mod root;
+mod walk;
+
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+pub use crate::entry::{
+    attribute, attribute_names, create_dir, create_file, create_node, create_symlink, fd_path,
+    find, is_dir, kind, names, open, open_regular, set_attribute, set_mode, set_owner, set_times,
+};
+pub use crate::remove::{remove, remove_at};
+pub use crate::root::{Root, resolve};
+pub use crate::walk::{Cursor, Mounts, Step, Walk, size};
+
+/// Why a tree was refused. It reaches callers inside an [`io::Error`].
+#[derive(Debug, thiserror::Error)]
+pub enum TreeError {
+    #[error("path {start}... is longer than the limit of {PATH_BYTES_MAX} bytes")]
+    PathTooLong { start: String },
+    #[error("{name} was replaced or moved while it was in use")]
+    Replaced { name: String },
+    #[error("{name} is a mount point: unmount it first")]
+    MountPoint { name: String },
+    #[error("{name:?} is not a file name")]
+    NotAName { name: String },
+    #[error("not a regular file")]
+    NotRegular,
+}
+
+impl From<TreeError> for io::Error {
+    fn from(error: TreeError) -> Self {
+        let kind = match error {
+            TreeError::PathTooLong { .. } => io::ErrorKind::InvalidFilename,
+            TreeError::Replaced { .. } => io::ErrorKind::Other,
+            TreeError::MountPoint { .. } => io::ErrorKind::ResourceBusy,
+            TreeError::NotAName { .. } | TreeError::NotRegular => io::ErrorKind::InvalidInput,
+        };
+        Self::new(kind, error)
+    }
+}
+
+/// Refuses a path longer than [`PATH_BYTES_MAX`].
+///
+/// Code that stores or sends a path for each entry needs this limit, because the total length of
+/// those paths grows with the square of the depth.
+pub fn check_path(path: &Path) -> io::Result<()> {
+    if path.as_os_str().len() > PATH_BYTES_MAX {
+        return Err(TreeError::PathTooLong { start: abbreviate(path, 60) }.into());
+    }
+    Ok(())
+}
+
+/// Returns at most the first `bytes_max` bytes of a path, for an error message.
+#[must_use]
+pub fn abbreviate(path: &Path, bytes_max: usize) -> String {
+    let bytes = path.as_os_str().as_bytes();
+    String::from_utf8_lossy(&bytes[..bytes.len().min(bytes_max)]).into_owned()
+}
+
+/// The longest path that the kernel accepts in one call.
+pub const PATH_BYTES_MAX: usize = 4_095;
+
+#[cfg(test)]
+mod tests;
