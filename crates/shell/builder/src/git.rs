@@ -48,7 +48,8 @@ impl Build<'_> {
                 .try_for_each(|name| std::fs::remove_file(tree.root.join(".git").join(name)))?;
             git.run(&["read-tree", "HEAD"]).await?;
         } else {
-            tokio::fs::remove_dir_all(tree.root.join(".git")).await?;
+            let git_dir = tree.root.join(".git");
+            crate::blocking(move || Ok(safefs::remove(&git_dir)?)).await?;
         }
         tree.below(&source.subdir)
     }

@@ -4,7 +4,7 @@
 //! Invariant: the tag is written last, when the repository has everything that it names.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 
@@ -206,7 +206,7 @@ fn compress(store: &ImageStore, layer: &str) -> Result<(RemoteBlob, File), Runti
     let dir = store.ingest_path()?;
     let write = || {
         let file = File::create_new(dir.join("blob"));
-        fs::remove_dir_all(&dir)?;
+        safefs::remove(&dir)?;
         let room = Room::new(&store.layers_dir());
         let spool = Spool { file: file?, measure: Measure::default(), room };
         let mut packed = BufWriter::new(flate2::write::GzEncoder::new(spool, Default::default()));

@@ -481,12 +481,7 @@ fn make_dir_mode(path: &Path, mode: u32) -> io::Result<()> {
 }
 
 fn remove_any(path: &Path) {
-    let result = match path.symlink_metadata() {
-        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(_) => return,
-    };
-    if let Err(error) = result {
+    if let Err(error) = safefs::remove(path) {
         tracing::warn!(path = %path.display(), %error, "could not delete");
     }
 }

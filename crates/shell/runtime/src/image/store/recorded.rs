@@ -112,7 +112,7 @@ fn a_layer_that_is_gone_is_fetched_again() {
     let place = places(&[digest_of(&layer())]).remove(0);
     let store = ImageStore::open(dir.path()).unwrap();
     let name = store.find_layer(&place).unwrap().name;
-    std::fs::remove_dir_all(store.layer_dir(&name)).unwrap();
+    safefs::remove(&store.layer_dir(&name)).unwrap();
     drop(store);
     let store = ImageStore::open(dir.path()).unwrap();
     assert_eq!(store.find_layer(&place), None);

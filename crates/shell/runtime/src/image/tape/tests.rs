@@ -48,7 +48,7 @@ fn every_form_of_gnu_tar_is_read() {
         let link = std::iter::from_fn(|| tape.next().unwrap()).find(|e| e.kind == Kind::Symlink);
         assert_eq!(link.unwrap().target, "t".repeat(150).as_bytes(), "{format}");
     }
-    std::fs::remove_dir_all(dir.path().join("d".repeat(120))).unwrap();
+    safefs::remove(&dir.path().join("d".repeat(120))).unwrap();
     std::fs::remove_file(dir.path().join("link")).unwrap();
     for format in ["v7", "ustar"] {
         let entries = read(&gnu_tar(dir.path(), &["--format", format])).unwrap();
