@@ -111,6 +111,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         // Nothing depends on it being gone: the system clears its temporary folder.
+        #[expect(clippy::disallowed_methods, reason = "no container can write here")]
         drop(std::fs::remove_dir_all(&self.0));
     }
 }

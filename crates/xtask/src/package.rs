@@ -16,6 +16,7 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     let program = build(root)?;
     let work = crate::target(root).join("package");
     if work.exists() {
+        #[expect(clippy::disallowed_methods, reason = "no container can write here")]
         fs::remove_dir_all(&work).context("cannot clear the last package")?;
     }
     let tree = work.join("shoal");
@@ -77,9 +78,11 @@ fn put(tree: &Path, path: &str, mode: u32, bytes: &[u8]) -> Result<()> {
     let folder = path.parent().context("a file of the package has no folder")?;
     fs::create_dir_all(folder)?;
     for folder in folder.ancestors().take_while(|folder| folder.starts_with(tree)) {
+        #[expect(clippy::disallowed_methods, reason = "no container can write here")]
         fs::set_permissions(folder, fs::Permissions::from_mode(0o755))?;
     }
     fs::write(&path, bytes).with_context(|| format!("cannot write {}", path.display()))?;
+    #[expect(clippy::disallowed_methods, reason = "no container can write here")]
     fs::set_permissions(&path, fs::Permissions::from_mode(mode))?;
     Ok(())
 }

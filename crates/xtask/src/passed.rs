@@ -101,6 +101,7 @@ mod tests {
         assert!(!mark().is_there());
         mark().set(true, Duration::ZERO).unwrap();
         assert!(!mark().is_there(), "a short one runs each time");
+        #[expect(clippy::disallowed_methods, reason = "the test's own files")]
         fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -74,6 +74,7 @@ impl Host {
     /// # Errors
     /// When it does not start.
     pub fn start_without_volumes(&self) -> Result<()> {
+        #[expect(clippy::disallowed_methods, reason = "the test's own files")]
         std::fs::remove_dir_all(self.data_dir().join("volumes"))?;
         self.mend().and_then(|()| self.start())
     }

@@ -149,6 +149,7 @@ fn private_run_dir(config: &Config) -> Result<()> {
     use std::os::unix::fs::PermissionsExt;
     pki::private_dir(&config.run_dir)?;
     let mode = std::fs::Permissions::from_mode(0o711);
+    #[expect(clippy::disallowed_methods, reason = "no container can write here")]
     std::fs::set_permissions(&config.run_dir, mode).context("--run-dir")?;
     Ok(())
 }

@@ -71,6 +71,7 @@ mod tests {
         let id = first.id.clone();
         drop(first);
         assert_eq!(Instance::open(&dir).unwrap().id, id);
+        #[expect(clippy::disallowed_methods, reason = "the test's own files")]
         fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -53,6 +53,7 @@ impl KeptSocket {
 ///
 /// # Errors
 /// When the file system refuses it.
+#[expect(clippy::disallowed_methods, reason = "no container can write here")]
 pub fn bind(path: &Path, kept: KeptSocket) -> Result<UnixListener> {
     if let Some(listener) = kept.of(path) {
         listener.set_nonblocking(true)?;

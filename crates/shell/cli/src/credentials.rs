@@ -302,6 +302,7 @@ mod tests {
         let helper = |name: &str, script: &str| {
             let path = dir.path().join(format!("docker-credential-{name}"));
             std::fs::write(&path, format!("#!/bin/sh\nread server\n{script}\n")).unwrap();
+            #[expect(clippy::disallowed_methods, reason = "the test's own files")]
             std::fs::set_permissions(&path, PermissionsExt::from_mode(0o755)).unwrap();
             path.display().to_string()
         };

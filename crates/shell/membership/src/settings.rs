@@ -119,12 +119,14 @@ impl SwarmDir {
             _ => Ok(()),
         };
         removed(fs::remove_file(self.settings()), &self.settings())?;
+        #[expect(clippy::disallowed_methods, reason = "no container can write here")]
         removed(fs::remove_dir_all(&self.path), &self.path)?;
         self.lock.reset();
         Ok(pki::private_dir(&self.path)?)
     }
 
     /// Forgets the managers' log, when this node is no longer one of them.
+    #[expect(clippy::disallowed_methods, reason = "no container can write here")]
     pub(crate) fn clear_raft(&self) -> Result<()> {
         match fs::remove_dir_all(self.raft()) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {

@@ -85,6 +85,7 @@ impl IdentityFiles {
         self.lock.write(&self.key(), new.key.pem())
     }
 
+    #[expect(clippy::disallowed_methods, reason = "no container can write here")]
     fn create_dir(&self) -> Result<(), FilesError> {
         private_dir(&self.dir)?;
         std::fs::set_permissions(&self.dir, PermissionsExt::from_mode(0o700))

@@ -109,6 +109,7 @@ fn rsync_share(data: &Path, scratch: &Path) -> Result<(f64, &'static str)> {
     peer_ms(&mut rsync, RSYNC_VANISHED)?;
     std::thread::sleep(period);
     let taken = peer_ms(&mut rsync, RSYNC_VANISHED)?;
+    #[expect(clippy::disallowed_methods, reason = "the test's own files")]
     std::fs::remove_dir_all(scratch.join("_data"))?;
     Ok((share(taken, period), "rsync"))
 }

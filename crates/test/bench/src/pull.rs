@@ -49,7 +49,9 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
         run("umoci", &["unpack", "--image", &image, &files.display().to_string()])?;
         peers.push(begun.elapsed().as_secs_f64());
         if round + 1 < rounds {
+            #[expect(clippy::disallowed_methods, reason = "the test's own files")]
             std::fs::remove_dir_all(&copy)?;
+            #[expect(clippy::disallowed_methods, reason = "the test's own files")]
             std::fs::remove_dir_all(&files)?;
         }
     }
@@ -71,6 +73,7 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
 fn pull_apart(reference: &str, data: &Path) -> Result<(f64, f64)> {
     let itself = std::env::current_exe().context("cannot find this program")?;
     let output = Command::new(itself).arg("--pull").arg(reference).arg(data).output()?;
+    #[expect(clippy::disallowed_methods, reason = "the test's own files")]
     std::fs::remove_dir_all(data).context("nothing was pulled")?;
     let text = String::from_utf8_lossy(&output.stdout);
     let told =

@@ -71,6 +71,7 @@ fn nodes_come_back_by_themselves_and_nothing_newer_than_the_file_ends() {
     run(manager, &format!("{CREATE} --name unwanted {IMAGE}"));
 
     manager.kill().unwrap();
+    #[expect(clippy::disallowed_methods, reason = "the test's own files")]
     std::fs::remove_dir_all(manager.data_dir().join("swarm")).unwrap();
     manager.start().unwrap();
     let said = restore(&lab, manager).ok().unwrap();
@@ -126,6 +127,7 @@ fn a_node_follows_only_one_of_two_restores() {
     run(worker, &format!("swarm rejoin {}", first.address()));
     wait_for_services(first, &services);
 
+    #[expect(clippy::disallowed_methods, reason = "the test's own files")]
     std::fs::remove_dir_all(old.data_dir().join("swarm")).unwrap();
     old.start().unwrap();
     let second = format!("{}:2400", old.address());
@@ -142,6 +144,7 @@ fn a_node_follows_only_one_of_two_restores() {
 
     // A third one at the very address that the worker calls.
     first.kill().unwrap();
+    #[expect(clippy::disallowed_methods, reason = "the test's own files")]
     std::fs::remove_dir_all(first.data_dir().join("swarm")).unwrap();
     first.start().unwrap();
     restore(&lab, first).ok().unwrap();

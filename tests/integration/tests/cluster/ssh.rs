@@ -114,6 +114,7 @@ impl Ssh {
         fs::create_dir_all(&path).unwrap();
         let script = format!("#!/bin/sh\nexec /usr/bin/ssh -F {dir}/ssh_config \"$@\"\n");
         fs::write(path.join("ssh"), script).unwrap();
+        #[expect(clippy::disallowed_methods, reason = "the test's own files")]
         fs::set_permissions(path.join("ssh"), fs::Permissions::from_mode(0o755)).unwrap();
         let log = folder.join("log");
         let server = Command::new("nsenter")

@@ -41,6 +41,7 @@ fn an_update_and_a_rebalancing_take_the_data_along_and_a_restore_finds_it() {
     let running = || [first, second].map(|host| containers(host).unwrap());
     let before = running();
     manager.kill().unwrap();
+    #[expect(clippy::disallowed_methods, reason = "the test's own files")]
     fs::remove_dir_all(manager.data_dir().join("swarm")).unwrap();
     manager.start().unwrap();
     restore(&lab, manager).ok().unwrap();

@@ -63,6 +63,7 @@ impl Records {
         }
     }
 
+    #[expect(clippy::disallowed_methods, reason = "no container can write here")]
     pub(crate) fn remove_all(&self) -> io::Result<()> {
         match fs::remove_dir_all(&self.dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),

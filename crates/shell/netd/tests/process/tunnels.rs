@@ -382,6 +382,7 @@ fn keys() {
     };
     fails("cannot be read: No such file");
     let mode = |mode| std::fs::Permissions::from_mode(mode);
+    #[expect(clippy::disallowed_methods, reason = "the test's own files")]
     std::fs::set_permissions(&kept, mode(0o640)).unwrap();
     std::fs::rename(&kept, &path).unwrap();
     fails("has mode 0640");
@@ -396,6 +397,7 @@ fn keys() {
     hosts[0].set(&clients[0], vec![tunnel]);
     fails("holds no key");
     // It is tried until it works.
+    #[expect(clippy::disallowed_methods, reason = "the test's own files")]
     std::fs::set_permissions(&path, mode(0o600)).unwrap();
     hosts[0].serve(&clients[0], &hosts[1]);
     with_echo(&hosts[1], || assert!(ping(&hosts[0], &hosts[1], DEADLINE).is_some()));
