@@ -84,6 +84,9 @@ pub const IMAGE_KEEPERS: usize = 2;
 pub const PEERS_LEVEL: u32 = 3;
 /// Volumes in the report of one node; it is sent up to once a second.
 pub const REPORTED_VOLUMES_MAX: usize = 10_000;
+/// Volumes of one node that get replication or backups while no service mounts them. Each is a
+/// record in Raft that the node alone asks for.
+pub const UNUSED_VOLUMES_PER_NODE_MAX: usize = 1_000;
 /// After a restore no task is made or ended for so long, unless all workers have come.
 pub const SETTLING: Millis = Millis::from_secs(60);
 /// A worker counts as down so long after a restore: somebody may have to give it the new address.

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::IdSource;
 use state::Snapshot;
 use types::{
-    Labels, NodeId, ReplicaReport, Service, Slot, Task, TaskState, Volume, VolumeId, VolumePhase,
-    VolumePolicy,
+    Labels, LocalVolume, NodeId, ReplicaReport, Service, Slot, Task, TaskState, Volume, VolumeId,
+    VolumePhase, VolumePolicy, limits,
 };
 
 use crate::Input;
@@ -52,17 +52,21 @@ fn users<'a>(input: Input<'a>) -> BTreeMap<String, Vec<User<'a>>> {
         }
     }
     // A volume's own labels ask for backups or copies, with or without a service.
-    for local in input
-        .facts
-        .reports
-        .values()
-        .filter(|report| report.is_current)
-        .flat_map(|report| &report.volumes.local)
-    {
-        if local.kept.is_none()
-            && !local.is_external
-            && VolumePolicy::parse(&local.labels).is_ok_and(|policy| policy.protection().is_some())
-        {
+    let mut unused = BTreeMap::<Option<NodeId>, usize>::new();
+    for volume in view.volumes().filter(|volume| volume.services.is_empty()) {
+        *unused.entry(volume.home).or_default() += 1;
+    }
+    for (node, report) in input.facts.reports.iter().filter(|(_, report)| report.is_current) {
+        let is_new = |local: &&LocalVolume| {
+            local.kept.is_none()
+                && !local.is_external
+                && view.volume(&local.name).is_none()
+                && VolumePolicy::parse(&local.labels).is_ok_and(|one| one.protection().is_some())
+                && types::check_volume_name("name", &local.name).is_ok()
+        };
+        let held = unused.get(&Some(*node)).copied().unwrap_or_default();
+        let room = limits::UNUSED_VOLUMES_PER_NODE_MAX.saturating_sub(held);
+        for local in report.volumes.local.iter().filter(is_new).take(room) {
             users.entry(local.name.clone()).or_default();
         }
     }
@@ -190,8 +194,6 @@ fn follow_data(input: Input<'_>, volume: &mut Volume, users: &[User<'_>]) {
     let newest = input
         .replicas(volume)
         .filter(|(node, one)| !one.state.is_copy() && may_claim(*node))
-        // Higher numbers are out of reach for a real volume, and would overflow.
-        .filter(|(_, one)| one.generation < u64::from(u32::MAX))
         .max_by_key(|(_, one)| one.generation);
     let Some((node, generation)) = newest.map(|(node, one)| (node, one.generation)) else { return };
     let has_rejoined = generation == volume.generation

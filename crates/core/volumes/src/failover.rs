@@ -108,7 +108,11 @@ fn best_copy<'a>(input: Input<'a>, volume: &Volume) -> Option<(NodeId, &'a Repli
     let whole = input
         .replicas(volume)
         .filter(|(node, one)| one.state == ReplicaState::Whole && !input.is_lost(*node));
-    whole.max_by_key(|(node, one)| (one.generation, Some(*node) == volume.holder))
+    whole.max_by_key(|(node, one)| {
+        let is_holder = Some(*node) == volume.holder;
+        // Any node can claim a higher generation, so an up-to-date standby comes first.
+        (is_holder && one.generation >= volume.generation, one.generation, is_holder)
+    })
 }
 
 /// Time from the copy's moment to the first sign that the home failed to give.

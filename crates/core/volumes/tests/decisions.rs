@@ -244,6 +244,34 @@ fn a_node_claims_a_volume_only_if_its_primary_is_lost_and_its_service_may_run_th
 }
 
 #[test]
+fn a_node_cannot_create_records_without_limit() {
+    let mut scene = Scene::new("service db replicas=1", "");
+    scene.settle();
+    for round in 0..2 {
+        let names = (0..1_001).map(|number| format!("v{round}-{number}")).chain(["../x".into()]);
+        let labels = [("shoal.backup".to_owned(), "/backups".to_owned())];
+        let local =
+            |name| LocalVolume { name, labels: labels.clone().into(), ..Default::default() };
+        scene.report("b").volumes.local = names.rev().map(local).collect();
+        for atom in decide(scene.input(), &mut Memory::default()) {
+            let stamp = Stamp { index: scene.view.index() + 1, time: scene.now };
+            scene.view.apply(stamp, &atom, &mut Vec::new()).unwrap();
+        }
+    }
+    assert_eq!(scene.view.volumes().count(), 1 + types::limits::UNUSED_VOLUMES_PER_NODE_MAX);
+    assert!(scene.view.volume("../x").is_none());
+}
+
+#[test]
+fn an_accepted_loss_opens_the_standby_whatever_another_node_claims() {
+    let mut scene = Scene::stranded(20_000, 600_000);
+    scene.has("b", ReplicaState::Whole).generation = 99;
+    let accepted = Volume { accepts_loss: true, ..scene.settle() };
+    apply(&mut scene.view, Author::Api, Change::SetVolume(Box::new(accepted)));
+    assert_eq!(scene.settle().home, Some(node_id("c")));
+}
+
+#[test]
 fn services_on_different_nodes_keep_their_own_volumes_of_one_name() {
     let services = "service x replicas=1 constraint=node.hostname==a\n\
                     service y replicas=1 constraint=node.hostname==b";

@@ -7,8 +7,10 @@ use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 
 use prost::Message;
+use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
-use crate::{Tree, bad};
+use crate::walk::ENTRIES_MAX;
+use crate::{PIECE_BYTES, Tree, bad};
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Frame {
@@ -128,9 +130,84 @@ impl Frame {
 
     /// Reads a frame without its length.
     pub fn parse(bytes: &[u8]) -> io::Result<Self> {
+        check_counts(bytes)?;
         Envelope::decode(bytes)?.frame.ok_or_else(|| bad("a frame of a later release"))
     }
 }
 
+/// Rejects a frame that would take far more memory decoded than any real one. An entry of two bytes
+/// becomes over a hundred, so they are counted before they are decoded.
+fn check_counts(frame: &[u8]) -> io::Result<()> {
+    let mut tree_bytes = 0;
+    let mut entries = 0;
+    let mut attributes = 0;
+    each_field(frame, END_TAG, &mut |state| {
+        each_field(state, TREE_TAG, &mut |tree| {
+            tree_bytes += tree.len();
+            each_field(tree, ENTRIES_TAG, &mut |entry| {
+                entries += 1;
+                each_field(entry, ATTRIBUTES_TAG, &mut |_| {
+                    attributes += 1;
+                    Ok(())
+                })
+            })
+        })
+    })?;
+    if entries > ENTRIES_MAX || attributes > ATTRIBUTES_MAX {
+        return Err(bad(format!("a tree of {entries} entries with {attributes} attributes")));
+    }
+    match frame.len() - tree_bytes {
+        bytes if bytes > OTHER_BYTES_MAX => Err(bad(format!("a frame of {bytes} bytes"))),
+        _ => Ok(()),
+    }
+}
+
+/// Calls `visit` with each embedded message that has this tag.
+fn each_field(
+    mut message: &[u8],
+    tag: u32,
+    visit: &mut dyn FnMut(&[u8]) -> io::Result<()>,
+) -> io::Result<()> {
+    while !message.is_empty() {
+        let (found, kind) = decode_key(&mut message)?;
+        if (found, kind) != (tag, WireType::LengthDelimited) {
+            skip_field(kind, found, &mut message, DecodeContext::default())?;
+            continue;
+        }
+        let length = usize::try_from(decode_varint(&mut message)?).unwrap_or(usize::MAX);
+        visit(message.split_off(..length).ok_or_else(|| bad("a frame that is cut off"))?)?;
+    }
+    Ok(())
+}
+
+const END_TAG: u32 = 7;
+const TREE_TAG: u32 = 2;
+const ENTRIES_TAG: u32 = 1;
+const ATTRIBUTES_TAG: u32 = 12;
+/// Enough for an SELinux label and both ACLs on every entry.
+const ATTRIBUTES_MAX: usize = 4 * ENTRIES_MAX;
+/// Everything in a frame but the tree: a piece of data, its hashes, or a head.
+const OTHER_BYTES_MAX: usize = 4 * PIECE_BYTES as usize;
 /// The tree of the largest folder.
 const FRAME_BYTES_MAX: usize = 256 * 1024 * 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn field(tag: u32, content: Vec<u8>) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        prost::encoding::bytes::encode(tag, &content, &mut bytes);
+        bytes
+    }
+
+    #[test]
+    fn a_tree_of_too_many_entries_is_rejected_before_it_is_decoded() {
+        let frame =
+            |count| field(END_TAG, field(TREE_TAG, field(ENTRIES_TAG, vec![]).repeat(count)));
+        let Ok(Frame::End(state)) = Frame::parse(&frame(3)) else { panic!("the tags are wrong") };
+        assert_eq!(state.tree.entries.len(), 3);
+        let error = Frame::parse(&frame(ENTRIES_MAX + 1)).err().unwrap();
+        assert!(error.to_string().contains("a tree of 2000001 entries"), "{error}");
+    }
+}

@@ -182,7 +182,7 @@ fn unfit(problem: String) -> io::Error {
 }
 
 /// The walk takes some seconds then, while the writers stand still.
-const ENTRIES_MAX: usize = 2_000_000;
+pub(crate) const ENTRIES_MAX: usize = 2_000_000;
 
 /// Leaves room within the kernel's 4096 for the place where the folder is made again.
 const PATH_BYTES_MAX: usize = 3_800;

@@ -34,6 +34,8 @@ pub const KEYS_PER_TURN_MAX: usize = 1_000;
 pub const ATOMS_PER_PROPOSAL_MAX: usize = 200;
 /// Reports gathered into one proposal.
 pub const REPORTS_PER_PROPOSAL_MAX: usize = 10_000;
+/// Their bytes. With the largest single report on top, they still fit one proposal.
+pub const REPORT_BYTES_PER_PROPOSAL_MAX: usize = 1024 * 1024;
 /// Messages waiting for the dispatcher's loop.
 pub const INBOX_MAX: usize = 4_096;
 /// Messages waiting for one session; a node that takes longer is disconnected.

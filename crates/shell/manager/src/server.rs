@@ -268,9 +268,17 @@ async fn pump(mut stream: Streaming<NodeMessage>, tx: mpsc::Sender<NodeMessage>)
             biased;
             () = tx.closed() => return,
             message = stream.message() => match message {
-                Ok(Some(message)) => if tx.send(message).await.is_err() { return },
+                Ok(Some(message)) => if forward(&tx, message).await.is_none() { return },
                 Ok(None) | Err(_) => return,
             }
         }
     }
+}
+
+/// A large message waits until the queue has that much more room, so that the queue is bounded in
+/// bytes too. `None` if the link is closed.
+async fn forward(tx: &mpsc::Sender<NodeMessage>, message: NodeMessage) -> Option<()> {
+    let slots = prost::Message::encoded_len(&message) / (wire::MESSAGE_BYTES_MAX / OUTBOX_MAX);
+    tx.reserve_many(slots.clamp(1, OUTBOX_MAX)).await.ok()?.next()?.send(message);
+    Some(())
 }

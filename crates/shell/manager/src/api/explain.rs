@@ -81,7 +81,8 @@ impl Turn {
             _ => None,
         };
         let items = items.take_until(late);
-        let mut lines: Vec<String> = items.filter_map(|item| ready(text(item))).collect().await;
+        let mut lines: Vec<String> =
+            items.filter_map(|item| ready(text(item))).take(WORDS_MAX as usize).collect().await;
         if !lines.is_empty() {
             lines.insert(0, format!("the last lines of {}:", find::task_name(&self.view, task)));
         }

@@ -19,11 +19,17 @@ pub fn service<'a>(view: &'a Snapshot, text: &str) -> Result<&'a Arc<Service>, F
     one("service", text, matches)
 }
 
+/// From this length on, a text that begins a node's ID is no coincidence.
+const SHORT_ID_MIN: usize = 6;
+
 pub fn node<'a>(view: &'a Snapshot, text: &str) -> Result<&'a Arc<Node>, Fault> {
     if let Some(found) = text.parse().ok().and_then(|id| view.node(id)) {
         return Ok(found);
     }
-    let named: Vec<_> = view.nodes().filter(|node| node.hostname() == text).collect();
+    // A node chooses its own host name, and must not be able to stand in for another's short ID.
+    let is_short_id = |node: &Node| text.len() >= SHORT_ID_MIN && has_prefix(&node.id, text);
+    let named: Vec<_> =
+        view.nodes().filter(|node| node.hostname() == text || is_short_id(node)).collect();
     if !named.is_empty() {
         return one("node", text, named.into_iter());
     }

@@ -91,7 +91,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let mut named = BTreeSet::new();
         for task in report.tasks {
             let id = wire::id::<TaskId>(&task.task, "task");
-            let status = task.status.unwrap_or_default().try_into();
+            let status = super::bounds::status(task.status).try_into();
             match (id, status) {
                 // A node speaks only for its own tasks.
                 (Ok(id), _) if self.view.task(id).is_none_or(|task| task.node != Some(node)) => {}

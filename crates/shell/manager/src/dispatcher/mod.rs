@@ -4,6 +4,7 @@
 //! Does not know: gRPC; a session is a pair of queues.
 //! Invariant: only a leader has sessions; a manager that no longer leads sends its nodes away.
 
+mod bounds;
 mod hearing;
 mod messages;
 mod networks;
@@ -41,6 +42,8 @@ pub(crate) enum Message {
         node: NodeId,
         session: u64,
         message: Box<NodeMessage>,
+        /// The message's part of the bytes that one session may have waiting.
+        _share: tokio::sync::OwnedSemaphorePermit,
     },
     Detached {
         node: NodeId,

@@ -11,7 +11,7 @@ use state::{Change, ChangeSet, Snapshot};
 use types::{NodeDescription, NodeId, NodeStatus, TaskId, TaskStatus, limits};
 
 use super::run::dispatch_atom;
-use crate::options::REPORTS_PER_PROPOSAL_MAX;
+use crate::options::{REPORT_BYTES_PER_PROPOSAL_MAX, REPORTS_PER_PROPOSAL_MAX};
 
 #[derive(Default)]
 pub(super) struct ReportBatch {
@@ -72,8 +72,10 @@ impl ReportBatch {
     /// As many reports as one proposal may have.
     pub(super) fn take_reports(&mut self) -> Option<ChangeSet> {
         let mut reports = Vec::new();
-        while reports.len() < REPORTS_PER_PROPOSAL_MAX {
+        let mut bytes = 0;
+        while reports.len() < REPORTS_PER_PROPOSAL_MAX && bytes < REPORT_BYTES_PER_PROPOSAL_MAX {
             let Some(report) = self.reports.pop_first() else { break };
+            bytes += prost::Message::encoded_len(&wire::v1::TaskStatus::from(&report.1));
             reports.push(report);
         }
         (!reports.is_empty()).then(|| dispatch_atom(Change::ReportTasks(reports)))

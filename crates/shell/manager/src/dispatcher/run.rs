@@ -4,13 +4,14 @@
 //! Does not know: what should run where. Invariant: the loop never waits for a node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use base::Millis;
 use dispatch::{Clocks, Liveness};
 use ports::store::{Applied, ProposeError, Store};
 use ports::{Batch, Clock, Cursor, Link};
 use state::{Author, Change, ChangeSet, Event, Proposal, Snapshot};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;
 use types::{NodeDescription, NodeId, NodeRole, NodeState, TaskId, TaskState};
 use wire::v1::manager_message::Message as Out;
@@ -187,7 +188,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     fn look_afresh(&mut self) {
         self.images_are_due = true;
         self.view = self.store.snapshot();
-        let manages = |node: &&std::sync::Arc<types::Node>| node.role == NodeRole::Manager;
+        let manages = |node: &&Arc<types::Node>| node.role == NodeRole::Manager;
         self.managers = self.view.nodes().filter(manages).map(|node| node.id).collect();
     }
 
@@ -203,7 +204,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
     fn receive(&mut self, message: Message) {
         match message {
             Message::Attach { node, address, link } => self.attach(node, address, link),
-            Message::FromNode { node, session, message } => {
+            Message::FromNode { node, session, message, _share } => {
                 if self.sessions.get(&node).is_some_and(|known| known.number == session) {
                     self.hear(node, *message);
                 }
@@ -261,7 +262,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             Some(In::Hello(hello)) => self.greet(node, hello),
             Some(In::Heartbeat(beat)) => self.take_heartbeat(node, beat),
             Some(In::Report(report)) => self.take_report(node, report),
-            Some(In::Description(description)) => self.describe(node, description.into()),
+            Some(In::Description(description)) => self.describe(node, description),
             Some(In::Programmed(done)) => self.programmed(node, done),
             Some(In::Checked(checked)) => self.take_check(node, checked),
             Some(In::Volumes(report)) => self.take_volumes(node, report),
@@ -277,7 +278,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let (epoch, incarnation) = self.lineage();
         self.send(node, Out::Welcome(v1::Welcome { protocol, heartbeat_ms, epoch, incarnation }));
         if let Some(description) = hello.description {
-            self.describe(node, description.into());
+            self.describe(node, description);
         }
         self.set_status(node, NodeState::Ready, "");
         if let Some(session) = self.sessions.get_mut(&node) {
@@ -289,8 +290,11 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.flush_soon();
     }
 
-    fn describe(&mut self, node: NodeId, mut description: NodeDescription) {
-        description.images.truncate(types::limits::REPORTED_IMAGES_MAX);
+    fn describe(&mut self, node: NodeId, form: v1::NodeDescription) {
+        let Some(form) = super::bounds::description(form) else {
+            return tracing::warn!(node.id = %node, "ignoring a description that is too large");
+        };
+        let mut description = NodeDescription::from(form);
         description.images.sort();
         let said = description.data_path.encryption.iter().flat_map(|said| said.keys.values());
         let owner = |key| self.view.node_of_network_key(key).filter(|owner| *owner != node);
@@ -429,9 +433,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         if atoms.is_empty() || self.led_term.is_none() {
             return;
         }
-        let proposal = Proposal::new(self.clock.now(), atoms);
-        match self.store.propose_in(self.led_term, proposal).await {
-            Ok(Applied { .. }) => {
+        match self.propose_in_parts(atoms).await {
+            Ok(()) => {
                 self.volumes.undecided.clear();
                 self.settle_inventories();
             }
@@ -445,6 +448,27 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 self.images_are_due = true;
             }
         }
+    }
+
+    /// Stores the atoms in order, in several proposals if one cannot hold them. Otherwise one
+    /// node's large report would cost all nodes theirs.
+    async fn propose_in_parts(&mut self, atoms: Vec<ChangeSet>) -> Result<(), ProposeError> {
+        let mut parts = vec![atoms];
+        while let Some(mut part) = parts.pop() {
+            let proposal = Proposal::new(self.clock.now(), part.clone());
+            match self.store.propose_in(self.led_term, proposal).await {
+                Ok(Applied { .. }) => {}
+                Err(ProposeError::TooLarge { .. }) if part.len() > 1 => {
+                    parts.push(part.split_off(part.len() / 2));
+                    parts.push(part);
+                }
+                Err(error @ ProposeError::TooLarge { .. }) => {
+                    tracing::warn!(%error, "dropping a node's report");
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     /// Settles the inventories of nodes whose lost tasks are stored now: these nodes may be told
@@ -554,8 +578,13 @@ async fn read_session(
     mut rx: mpsc::Receiver<NodeMessage>,
     handle: DispatcherHandle,
 ) {
+    let waiting = Arc::new(Semaphore::new(wire::MESSAGE_BYTES_MAX));
     while let Some(message) = rx.recv().await {
-        let message = Message::FromNode { node, session, message: Box::new(message) };
+        let bytes = prost::Message::encoded_len(&message).min(wire::MESSAGE_BYTES_MAX);
+        let Ok(_share) = Arc::clone(&waiting).acquire_many_owned(bytes as u32).await else {
+            return;
+        };
+        let message = Message::FromNode { node, session, message: Box::new(message), _share };
         if handle.inbox.send(message).await.is_err() {
             return;
         }

@@ -180,7 +180,7 @@ fn survivor(node: NodeId, form: v1::Survivor, templates: &Templates) -> Result<S
         slot: Slot::from_number(given.slot),
         node: Some(node),
         desired: TaskState::Running,
-        status: form.status.unwrap_or_default().try_into()?,
+        status: super::bounds::status(form.status).try_into()?,
         network: network.map(Box::new),
         claims: (!given.claims.is_empty()).then(|| Box::new(wire::names_from_wire(given.claims))),
     };

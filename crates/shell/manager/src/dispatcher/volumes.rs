@@ -83,10 +83,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         });
     }
 
-    pub(super) fn take_volumes(&mut self, node: NodeId, mut form: v1::NodeVolumes) {
-        form.local.truncate(limits::REPORTED_VOLUMES_MAX);
-        form.replicas.truncate(limits::REPORTED_VOLUMES_MAX);
-        form.removed.truncate(limits::REPORTED_VOLUMES_MAX);
+    pub(super) fn take_volumes(&mut self, node: NodeId, form: v1::NodeVolumes) {
+        let form = super::bounds::volumes(form);
         let seen = form
             .seen
             .iter()
@@ -246,8 +244,10 @@ fn order(view: &Snapshot, volume: &Volume, node: NodeId) -> v1::VolumeOrder {
             services().find(|service| service.spec.task.container.mounts.iter().any(names_it));
         let stack =
             service.and_then(|service| service.spec.labels.get("com.docker.stack.namespace"));
-        let is_trusted =
-            service.is_some() || view.node(node).is_some_and(|node| node.manager.is_some());
+        let is_manager = |node: NodeId| view.node(node).is_some_and(|node| node.manager.is_some());
+        // The labels have come along with the volume.
+        let is_from_manager = volume.arrival.as_ref().is_none_or(|one| is_manager(one.from));
+        let is_trusted = service.is_some() || is_manager(node) && is_from_manager;
         let mut names =
             stack.map(|stack| format!("{stack}_{name}")).into_iter().chain([name.clone()]);
         names.find_map(|name| view.data_by_name(DataKind::Secret, &name)).filter(|_| is_trusted)

@@ -109,8 +109,12 @@ async fn report(scene: &mut Scene) {
 }
 
 async fn description(scene: &mut Scene) {
-    let description = scene.impersonation();
+    // Too large for one proposal, which must not end the victim's session.
+    let description =
+        v1::NodeDescription { hostname: "x".repeat(4 << 20), ..scene.impersonation() };
     scene.attacker.send(FromNode::Description(description)).await;
+    let is_stored = |view: &state::Snapshot| view.node(WORKER).unwrap().hostname().len() == 255;
+    scene.until("the shortened host name", is_stored).await;
 }
 
 async fn programmed(scene: &mut Scene) {

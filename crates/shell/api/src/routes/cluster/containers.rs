@@ -22,8 +22,12 @@ pub(crate) async fn inspect(turn: Turn, request: ApiRequest) -> Answer {
         return Ok(answer);
     };
     let bytes = engine::whole_up_to(answer.into_body(), ANSWER_BYTES_MAX).await?;
-    let mut shown = serde_json::from_slice(&bytes)
-        .map_err(|error| Fault::new(ErrorCode::Internal, format!("no container: {error}")))?;
+    let invalid = |why: String| Fault::new(ErrorCode::Internal, format!("no container: {why}"));
+    let mut shown: serde_json::Value =
+        serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))?;
+    if !shown["Config"].is_object() || !shown["HostConfig"].is_object() {
+        return Err(invalid("the node's answer lacks Config or HostConfig".into()));
+    }
     add_settings(&mut shown, &revision.spec);
     Ok(engine::json(&shown))
 }

@@ -141,7 +141,8 @@ fn create(entry: &mut Entry<'_, impl Read>, parent: &OwnedFd, name: &OsStr) -> i
         }
         file.into()
     };
-    safefs::set_mode(&created, mode)?;
+    // The file belongs to whoever copies it, often root, and not to its owner in the container.
+    safefs::set_mode(&created, mode & !0o6000)?;
     let modified = TimeSpec::new(entry.header().mtime()?.try_into().unwrap_or(i64::MAX), 0);
     safefs::set_times(&created, modified, modified)
 }
@@ -240,7 +241,7 @@ mod tests {
         let from = dir.path().join("from");
         fs::create_dir_all(from.join("sub")).unwrap();
         fs::write(from.join("sub/file"), "text").unwrap();
-        safefs::set_mode(File::open(from.join("sub/file")).unwrap(), 0o751).unwrap();
+        safefs::set_mode(File::open(from.join("sub/file")).unwrap(), 0o6751).unwrap();
         symlink("..", from.join("up")).unwrap();
         for (top, name) in [("top", "whole"), (".", "contents")] {
             let mut bytes = Vec::new();
@@ -248,7 +249,7 @@ mod tests {
             unpack(&bytes[..], dir.path(), name.as_ref()).unwrap();
             let copy = dir.path().join(name);
             assert_eq!(fs::read_to_string(copy.join("sub/file")).unwrap(), "text");
-            assert_eq!(copy.join("sub/file").metadata().unwrap().mode() & 0o777, 0o751);
+            assert_eq!(copy.join("sub/file").metadata().unwrap().mode() & 0o7777, 0o751);
             assert_eq!(copy.join("up").read_link().unwrap(), Path::new(".."));
         }
     }

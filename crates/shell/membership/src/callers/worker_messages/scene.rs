@@ -229,7 +229,7 @@ impl Scene {
         }
     }
 
-    async fn until(&self, what: &str, holds: impl Fn(&Snapshot) -> bool) {
+    pub(super) async fn until(&self, what: &str, holds: impl Fn(&Snapshot) -> bool) {
         let mut changes = self.manager.part.store().watch();
         let waited = async {
             while !holds(&self.view()) {
