@@ -118,13 +118,20 @@ pub fn decide_prune(
             }
             image.pruned_by.retain(|other| *other != node.id && view.node(*other).is_some());
             image.pruned_by.push(node.id);
+            let others =
+                view.nodes().filter(|one| one.is_peer() && !image.pruned_by.contains(&one.id));
+            if others.count() < limits::IMAGE_KEEPERS && is_named_by_service(view, &image) {
+                return Err(rejection(
+                    "a service uses it, and no other node can keep a second copy",
+                ));
+            }
             changed.push(image);
         }
     }
     Ok(changed)
 }
 
-fn is_named_by_service(view: &Snapshot, image: &SharedImage) -> bool {
+pub(crate) fn is_named_by_service(view: &Snapshot, image: &SharedImage) -> bool {
     let specs = view.services().flat_map(|service| service.previous.iter().chain([&service.spec]));
     let mut names = specs.filter_map(|spec| ImageName::parse(&spec.task.container.image).ok());
     names.any(|name| image.is_meant_by(&name))

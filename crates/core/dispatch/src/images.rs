@@ -12,6 +12,8 @@ use state::{Change, Snapshot};
 use types::limits::IMAGE_KEEPERS;
 use types::{ImageName, Node, NodeId, NodeRole, SharedImage};
 
+use crate::image_names::is_named_by_service;
+
 /// Transfers of one image that a node serves at a time; the next one gets a new holder instead.
 const SENDS_MAX: usize = 2;
 /// A node's description names a fetched image long before this.
@@ -32,7 +34,7 @@ pub fn decide_images(view: &Snapshot) -> Vec<Change> {
     }
     let mut changes = Vec::new();
     for image in view.images() {
-        if !image.is_current && !pinned.contains(&image.id) {
+        if !image.is_current && !pinned.contains(&image.id) && !is_set_aside(view, image) {
             changes.push(Change::RemoveImage(image.key()));
             continue;
         }
@@ -55,6 +57,20 @@ pub fn decide_images(view: &Snapshot) -> Vec<Change> {
         }
     }
     changes
+}
+
+/// `true` if the image lost its name to the rules for workers, not to a user, and may still be
+/// needed: a service names it, or the node that had the original is gone. Its copies stay until a
+/// manager gives the name to an image again.
+fn is_set_aside(view: &Snapshot, image: &SharedImage) -> bool {
+    let is_needed = || {
+        let named = SharedImage { is_current: true, ..image.clone() };
+        view.node(image.node).is_none() || is_named_by_service(view, &named)
+    };
+    image.is_from_worker()
+        && view.ban_on_worker_name(&image.name).is_some()
+        && view.image_named(&image.name).is_none()
+        && is_needed()
 }
 
 /// Digests that services run, or would after a rollback.

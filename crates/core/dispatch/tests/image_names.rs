@@ -201,6 +201,31 @@ fn a_prune_frees_a_node_only_when_another_keeper_has_the_image() {
 }
 
 #[test]
+fn an_image_of_a_service_keeps_two_copies() {
+    let mut view = cluster("service web replicas=0 image=my/app:1");
+    apply(&mut view, Author::Api, Change::RemoveNode(node_id("v")));
+    name(&mut view, "m", report(APP, 'a')).unwrap();
+    assert!(decide_prune(&view, &node(&view, "m"), &id('a'), |_| true).is_err());
+}
+
+#[test]
+fn an_image_that_loses_its_name_in_the_upgrade_stays_while_it_may_be_needed() {
+    let service = "service web replicas=0 image=registry.example/my/app:1";
+    for (services, origin, stays) in [(service, "w", true), ("", "gone", true), ("", "w", false)] {
+        let mut view = cluster(services);
+        store(
+            &mut view,
+            [SharedImage { node: node_id(origin), named_by: None, ..report(HOSTED, 'a') }],
+        );
+        apply(&mut view, Author::Cluster, Change::RaiseFormatLevel(4));
+        store(&mut view, []);
+        assert_eq!((meaning(&view, HOSTED), view.images().count()), (None, usize::from(stays)));
+        name(&mut view, "m", report(HOSTED, 'b')).unwrap();
+        assert_eq!(view.images().count(), 1);
+    }
+}
+
+#[test]
 fn a_lone_node_prunes_only_images_that_no_service_names() {
     for (image, is_pruned) in [("my/app:1", false), ("other", true)] {
         let mut view = fixture(&format!("node m ready\nservice web replicas=0 image={image}")).view;

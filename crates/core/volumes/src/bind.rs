@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use base::IdSource;
+use base::{IdSource, Millis};
 use state::Snapshot;
 use types::{
-    Labels, LocalVolume, NodeId, ReplicaReport, Service, Slot, Task, TaskState, Volume, VolumeId,
-    VolumePhase, VolumePolicy, limits,
+    Labels, LocalVolume, Node, NodeId, ReplicaReport, Service, Slot, Task, TaskState, Volume,
+    VolumeId, VolumePhase, VolumePolicy, limits,
 };
 
 use crate::Input;
@@ -180,16 +180,21 @@ fn find_home(input: Input<'_>, volume: &mut Volume, users: &[User<'_>]) {
 fn follow_data(input: Input<'_>, volume: &mut Volume, users: &[User<'_>]) {
     let view = input.view;
     let is_restored = view.restoration().is_some_and(|restored| restored.is_recent(input.now));
-    let is_vacant = volume.home.is_none_or(|home| {
-        input.is_lost(home)
-            || input.report(home).is_some() && input.local(&volume.name, Some(home)).is_none()
-    });
+    let is_vacant_for = |node: NodeId| match volume.home.and_then(|home| view.node(home)) {
+        None => true,
+        Some(home) if home.is_lost() => {
+            volume.holder == Some(node) || has_joined_since(view, node, home)
+        }
+        Some(home) => {
+            input.report(home.id).is_some() && input.local(&volume.name, Some(home.id)).is_none()
+        }
+    };
     let may_claim = |node: NodeId| {
         let mut followers = users.iter().filter(|(one, _)| volume.services.contains(&one.id));
         // Placement rules in a restored file may be older than the move.
         volume.home == Some(node)
             || is_restored
-            || is_vacant && followers.all(|(service, _)| allows(view, service, node))
+            || is_vacant_for(node) && followers.all(|(service, _)| allows(view, service, node))
     };
     let newest = input
         .replicas(volume)
@@ -205,6 +210,19 @@ fn follow_data(input: Input<'_>, volume: &mut Volume, users: &[User<'_>]) {
         (volume.target, volume.arrival, volume.job) = (None, None, None);
     }
 }
+
+/// `true` if `node` is new enough to be the host of `lost` under another identity. A node is marked
+/// as down some time after its last heartbeat, so the host may have joined again before that.
+fn has_joined_since(view: &Snapshot, node: NodeId, lost: &Node) -> bool {
+    let grace = view.cluster().map_or(Millis::ZERO, |cluster| cluster.spec.down_grace);
+    view.node(node).is_some_and(|node| {
+        node.meta.created > lost.meta.created
+            && node.meta.created + grace + REJOIN_MARGIN >= lost.status.since
+    })
+}
+
+/// Allows for slow heartbeats, and for a change of leader, which starts the down grace again.
+const REJOIN_MARGIN: Millis = Millis::from_secs(120);
 
 fn bind(input: Input<'_>, volume: &mut Volume, users: &[User<'_>]) {
     let (view, name) = (input.view, volume.name.clone());

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use base::{Millis, Timestamp};
-use state::{Author, Change, Snapshot, Stamp};
+use state::{Author, Change, ChangeSet, Snapshot, Stamp};
 use testkit::{apply, fixture, node_id, service_id};
 use types::{
     ArrivalKind, LocalVolume, Mount, NodeState, NodeStatus, ReplicaReport, ReplicaState,
@@ -228,19 +228,33 @@ fn newer_data_than_a_restored_record_knows_wins() {
 }
 
 #[test]
-fn a_node_claims_a_volume_only_if_its_primary_is_lost_and_its_service_may_run_there() {
+fn only_a_host_that_has_joined_again_claims_the_volume_of_a_lost_primary() {
     let mut scene = Scene::new("service db replicas=1 constraint=node.labels.zone!=far", "");
     scene.settle();
     scene.has("a", ReplicaState::Open);
     scene.has("b", ReplicaState::Open).generation = 4;
-    scene.has("c", ReplicaState::Open).generation = 9;
     assert_eq!(scene.settle().home, Some(node_id("a")));
 
     scene.facts.reports.remove(&node_id("a"));
+    let later = scene.now + Millis::from_secs(3_600);
+    let change = |scene: &mut Scene, author, change| {
+        let stamp = Stamp { index: scene.view.index() + 1, time: later };
+        scene.view.apply(stamp, &ChangeSet::one(author, change), &mut Vec::new()).unwrap();
+    };
     let status = NodeStatus { state: NodeState::Down, ..NodeStatus::default() };
-    apply(&mut scene.view, Author::Dispatch, Change::SetNodeStatus { id: node_id("a"), status });
-    let volume = scene.settle();
-    assert_eq!((volume.home, volume.generation), (Some(node_id("b")), 4));
+    change(&mut scene, Author::Dispatch, Change::SetNodeStatus { id: node_id("a"), status });
+    scene.now = later;
+    assert_eq!(scene.settle().home, Some(node_id("a")), "b was there all along");
+
+    for (name, like, home) in [("far", "c", "a"), ("again", "b", "again")] {
+        let known = scene.view.node(node_id(like)).unwrap();
+        let node = types::Node { id: node_id(name), number: 0, ..(**known).clone() };
+        change(&mut scene, Author::Api, Change::CreateNode(Box::new(node)));
+        scene.has(name, ReplicaState::Open);
+        let local = LocalVolume { name: "data".into(), ..LocalVolume::default() };
+        scene.report(name).volumes.local.push(local);
+        assert_eq!(scene.settle().home, Some(node_id(home)), "{name}");
+    }
 }
 
 #[test]

@@ -40,8 +40,12 @@ impl Drop for Transfer {
 impl Exchange {
     pub(crate) async fn take_report(&self, node: NodeId, report: ImageReport) -> Result<(), Fault> {
         let store = &self.api.store;
-        // Otherwise two workers could both find a name free, or two keepers both prune.
-        let _turn = self.reporting.lock().await;
+        // Otherwise two workers could both find a name free, or two keepers both prune. The many
+        // reports of a rollout store nothing, and must not hold up the others.
+        let _turn = match report.report {
+            Some(Report::Fetched(_)) => None,
+            _ => Some(self.reporting.lock().await),
+        };
         store.read_barrier().await.map_err(|error| fault_of_proposal(&error))?;
         let view = store.snapshot();
         if view.format_level() < limits::PEERS_LEVEL {

@@ -37,6 +37,7 @@ pub(crate) struct Images {
     /// Whether this node was a manager when it last made its reports.
     was_manager: AtomicBool,
     fetches: Mutex<BTreeMap<String, Weak<Mutex<()>>>>,
+    checks: Mutex<trust::Checks>,
     sent_bytes: AtomicU64,
     received_bytes: Arc<AtomicU64>,
 }
@@ -49,6 +50,7 @@ impl Images {
             announcing: Mutex::default(),
             was_manager: AtomicBool::new(false),
             fetches: Mutex::default(),
+            checks: Mutex::default(),
             sent_bytes: AtomicU64::new(0),
             received_bytes: Arc::default(),
         }
@@ -183,9 +185,25 @@ impl Node {
         reference: &str,
         login: Option<RegistryAuth>,
     ) -> Result<(), RuntimeError> {
-        if self.provide_shared(reference, login.clone()).await? {
-            return Ok(());
+        let is_from_worker =
+            || self.shared_image(reference).is_some_and(|one| one.is_from_worker());
+        match self.provide_shared(reference, login.clone()).await {
+            Ok(true) => Ok(()),
+            Ok(false) => self.pull_for_task(reference, login).await,
+            // A worker can record any ID, also a registry's digest that it has no image of.
+            Err(error) if reference.contains('@') && is_from_worker() => {
+                self.pull_for_task(reference, login).await.or(Err(error))
+            }
+            Err(error) => Err(error),
         }
+    }
+
+    /// Gets an image that the cluster has no record of: from its registry, or else from a node.
+    async fn pull_for_task(
+        &self,
+        reference: &str,
+        login: Option<RegistryAuth>,
+    ) -> Result<(), RuntimeError> {
         let name = ImageName::parse(reference)
             .map_or_else(|_| reference.to_owned(), |name| name.to_string());
         if let Some(local) = self.runtime.find_image(reference).await? {

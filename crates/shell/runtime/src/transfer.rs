@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ports::runtime::{BoxStream, ImageRecord, RuntimeError};
+use ports::runtime::{BoxStream, ImageRecord, RegistryAuth, RuntimeError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
@@ -20,7 +20,7 @@ use crate::image::digest::digest_of;
 use crate::image::proof::ManifestChain;
 use crate::image::reference::parse_name;
 use crate::image::store::layers::{LayerPosition, StoredLayer, SweepGuard, places};
-use crate::image::{ImageConfig, StoredImage};
+use crate::image::{ImageConfig, StoredImage, lookup};
 use crate::save::pieces;
 use crate::sweep::{keep_layers, sweep_later};
 
@@ -222,6 +222,25 @@ impl ContainerRuntime {
         let image = self.inner.image(image)?;
         let store = Arc::clone(&self.inner.store);
         blocking("check the image", move || Ok(store.has_unverified_layer(&image))).await
+    }
+
+    /// `true` if `pinned`, a name with a registry's digest, really means the image `id`. Earlier
+    /// releases took another node's word for that and kept no manifest, so the registry is asked
+    /// once.
+    pub async fn confirm_digest(
+        &self,
+        pinned: &str,
+        id: &str,
+        auth: Option<RegistryAuth>,
+    ) -> Result<bool, RuntimeError> {
+        let store = &self.inner.store;
+        let digest = pinned.split_once('@').map_or("", |(_, digest)| digest);
+        if store.manifests_of(pinned).is_some_and(|chain| chain.proves(digest, id)) {
+            return Ok(true);
+        }
+        let chain = lookup::manifests(pinned, auth, &self.inner.ways()).await?;
+        store.save_manifests(&chain);
+        Ok(chain.proves(digest, id))
     }
 
     /// Takes a whole tag from the image with this ID. The image stays, even without any name.

@@ -166,7 +166,9 @@ pub(super) async fn unknown(daemon: &mut Daemon, remove: Option<&str>) -> Result
 
 pub(super) async fn adopt(daemon: &mut Daemon, args: &Adopt) -> Result<(), CliError> {
     let service = &args.service;
-    let differences = differences(daemon, service).await?;
+    let path = format!("{UNKNOWN}/{}", escaped(service));
+    let templates: Value = daemon.get(&path).await?;
+    let differences = differences(service, &templates);
     if args.dry_run {
         return print_line(differences);
     }
@@ -176,14 +178,14 @@ pub(super) async fn adopt(daemon: &mut Daemon, args: &Adopt) -> Result<(), CliEr
     } else if !super::confirmed(&differences)? {
         return Ok(());
     }
-    daemon.act(Method::POST, &format!("{UNKNOWN}/{}/adopt", escaped(service))).await?;
+    let shown = templates["Fingerprint"].as_str().unwrap_or_default();
+    daemon.act(Method::POST, &format!("{path}/adopt?fingerprint={shown}")).await?;
     eprintln!("Nodes do not store published ports, update settings and logins: set them again.");
     print_line(service)
 }
 
 /// Describes how the templates that nodes report differ from the service's.
-async fn differences(daemon: &mut Daemon, service: &str) -> Result<String, CliError> {
-    let templates: Value = daemon.get(&format!("{UNKNOWN}/{}", escaped(service))).await?;
+fn differences(service: &str, templates: &Value) -> String {
     let mut text = Vec::new();
     for reported in templates["Reported"].as_array().into_iter().flatten() {
         let mut lines = Vec::new();
@@ -196,7 +198,7 @@ async fn differences(daemon: &mut Daemon, service: &str) -> Result<String, CliEr
         });
         text.extend(lines.iter().map(|line| format!("    {line}")));
     }
-    Ok(text.join("\n"))
+    text.join("\n")
 }
 
 async fn send(

@@ -44,6 +44,7 @@ pub use networks::{NetworkPeer, data_path_address, with_prefix};
 pub use nodes::NodeFacts;
 pub use services::{completed, counts};
 pub use settings::{JoinTokens, fresh_unlock_key, replace_join_tokens, settings_of};
+pub use survivors::fingerprint;
 
 /// The cluster through one manager. Clones share everything.
 #[derive(Clone)]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch::Survivor;
+use sha2::{Digest, Sha256};
 use state::Change;
 use types::{ErrorCode, Fault, ServiceId, ServiceMode, ServiceSpec, Slot};
 
@@ -14,6 +15,17 @@ use super::Turn;
 
 /// For a node to remove a task, beyond its grace.
 const REMOVAL_MAX: Duration = Duration::from_secs(30);
+
+/// A digest of everything that an adoption of these tasks would take from their nodes.
+#[must_use]
+pub fn fingerprint(tasks: &[Survivor]) -> String {
+    let mut digest = Sha256::new();
+    for Survivor { task, service_labels, spec, .. } in tasks {
+        let taken = (task.id, task.node, task.service, task.revision, service_labels, spec);
+        digest.update(format!("{taken:?}"));
+    }
+    digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+}
 
 impl Turn {
     /// Each with the reason why its service has not adopted it.
@@ -49,9 +61,17 @@ impl Turn {
     }
 
     /// Takes the unknown tasks of that name into their service, which is made from the newest of
-    /// them if there is none.
-    pub async fn adopt_service(&self, name: &str) -> Result<ServiceId, Fault> {
+    /// them if there is none. `reviewed` is the [`fingerprint`] of the tasks that a user has seen.
+    pub async fn adopt_service(
+        &self,
+        name: &str,
+        reviewed: Option<&str>,
+    ) -> Result<ServiceId, Fault> {
         let tasks = self.unknown_of(name)?;
+        if reviewed.is_some_and(|reviewed| reviewed != fingerprint(&tasks)) {
+            let message = format!("the unknown tasks of {name} have changed since they were shown");
+            return Err(Fault::new(ErrorCode::Conflict, message).hint("run the command again"));
+        }
         let (newest, mut changes) = (&tasks[0], Vec::new());
         let id = newest.task.service;
         if self.view.service(id).is_none() {

@@ -4,11 +4,15 @@
 //! that tag, and it is never the base of a build here. Images with a layer that an earlier release
 //! accepted without checking are fetched again before they are used.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use ports::runtime::{ImageRecord, RegistryAuth, Runtime, RuntimeError};
+use tokio::time::{Instant, timeout};
 use types::{ImageName, SharedImage};
 
-use super::is_of_registry;
-use crate::Node;
+use super::{REGISTRY_MAX, is_of_registry};
+use crate::{Node, Standing};
 
 impl Node {
     /// The cluster's record for a reference, if a manager's authority is behind it.
@@ -24,6 +28,18 @@ impl Node {
             local.id != record.id && !self.has_name_from_peer(&local, &record.name)
         });
         (!is_outranked && !ImageName::is_written_with_registry(reference)).then_some(record)
+    }
+
+    /// A warning for a user who is about to run this node's copy of another worker's image.
+    pub async fn worker_image_warning(&self, reference: &str) -> Option<String> {
+        let record = self.shared_image(reference)?;
+        let image = self.runtime.find_image(reference).await.ok()??;
+        let worker = match self.standing_now() {
+            Standing::Manager(cluster) => cluster.snapshot().node_name(record.node),
+            _ => record.node.to_string(),
+        };
+        self.is_copy_from_worker(&image)
+            .then(|| format!("image {reference} comes from worker {worker}"))
     }
 
     /// `true` if the image has this whole name here only because a record of the cluster said so.
@@ -70,12 +86,31 @@ impl Node {
         }
     }
 
-    /// Fetches an image again if it has an unverified layer. If no source is left, the image stays
-    /// in use: most such layers were only packed differently, and it may be the last copy.
+    /// Checks an image that an earlier release may have accepted from another node unverified, and
+    /// fetches it again if it differs. The outcome is remembered, because this runs before every
+    /// use.
     pub(super) async fn replace_unverified(&self, reference: &str, login: Option<RegistryAuth>) {
         let Ok(Some(image)) = self.runtime.find_image(reference).await else { return };
-        if !self.runtime.has_unverified_layer(&image.id).await.unwrap_or(false) {
+        let name = ImageName::parse(reference).ok().and_then(|name| name.pinned());
+        let pinned = name.filter(|pinned| !pinned.ends_with(&image.id));
+        let key = pinned.clone().unwrap_or_else(|| image.id.clone());
+        // Whoever comes second waits here, so that it doesn't use the image meanwhile.
+        let _turn = self.images.turn(&format!("check {key}")).await;
+        if !self.images.checks.lock().await.is_due(&key) {
             return;
+        }
+        let mut is_settled = self.replace_layers(&image, login.clone()).await;
+        if let Some(pinned) = &pinned {
+            is_settled &= self.replace_if_forged(pinned, &image.id, login).await;
+        }
+        self.images.checks.lock().await.note(key, is_settled);
+    }
+
+    /// `false` if the image keeps an unverified layer. It then stays in use: most such layers were
+    /// only packed differently, and it may be the last copy.
+    async fn replace_layers(&self, image: &ImageRecord, login: Option<RegistryAuth>) -> bool {
+        if !self.runtime.has_unverified_layer(&image.id).await.unwrap_or(false) {
+            return true;
         }
         let replaced = match image.digests.iter().find(|pinned| !pinned.ends_with(&image.id)) {
             Some(pinned) if self.registry_has(pinned, login.clone()).await => {
@@ -83,13 +118,48 @@ impl Node {
             }
             pinned => self.fetch_image(pinned.unwrap_or(&image.id)).await,
         };
-        if let Err(error) = replaced {
+        if let Err(error) = &replaced {
             tracing::warn!(
-                image = reference,
+                image = image.id,
                 %error,
                 "the image has a layer from another node that was never verified, and no source \
                  can replace it; pull, load or build the image again"
             );
         }
+        replaced.is_ok()
+    }
+
+    /// `false` if the registry can't say, or can't replace the image.
+    async fn replace_if_forged(&self, pinned: &str, id: &str, login: Option<RegistryAuth>) -> bool {
+        match timeout(REGISTRY_MAX, self.runtime.confirm_digest(pinned, id, login.clone())).await {
+            Ok(Ok(true)) => true,
+            Ok(Ok(false)) => {
+                tracing::warn!(image = pinned, id, "the digest means another image; pulling it");
+                agent::pull(&self.runtime, pinned, login).await.is_ok()
+            }
+            Ok(Err(_)) | Err(_) => false,
+        }
     }
 }
+
+/// When each image or digest is to be checked again; `None`: not while the daemon runs.
+#[derive(Default)]
+pub(super) struct Checks(BTreeMap<String, Option<Instant>>);
+
+impl Checks {
+    fn is_due(&self, key: &str) -> bool {
+        self.0.get(key).is_none_or(|next| next.is_some_and(|next| next <= Instant::now()))
+    }
+
+    fn note(&mut self, key: String, is_settled: bool) {
+        if self.0.len() >= CHECKS_MAX {
+            self.0.clear();
+        }
+        self.0.insert(key, (!is_settled).then(|| Instant::now() + RETRY_PERIOD));
+    }
+}
+
+/// Between two attempts to verify or replace one image.
+const RETRY_PERIOD: Duration = Duration::from_secs(600);
+/// Far more images than a node has at one time.
+const CHECKS_MAX: usize = 10_000;

@@ -9,6 +9,7 @@ use ports::runtime::{RegistryAuth, RuntimeError};
 use super::ImageConfig;
 use super::login::{LoginError, check};
 use super::manifest::{Manifest, ManifestIndex};
+use super::proof::ManifestChain;
 use super::pull::{Ways, is_index};
 use super::reach::ways;
 use super::reference::parse_name;
@@ -50,6 +51,23 @@ pub(crate) async fn config(
         }
     }
     fetch(Session::new(&name, reference, auth, ways.insecure)).await
+}
+
+/// Returns the manifests that lead from a reference to its image for this machine.
+pub(crate) async fn manifests(
+    reference: &str,
+    auth: Option<RegistryAuth>,
+    ways: &Ways<'_>,
+) -> Result<ManifestChain, RuntimeError> {
+    let name = parse_name(reference)?;
+    for session in ways.mirrors(&name, reference) {
+        if let Ok((_, _, chain)) = session.manifest().await {
+            return Ok(chain);
+        }
+    }
+    let mut session = Session::new(&name, reference, auth, ways.insecure);
+    session.retries = 0;
+    Ok(session.manifest().await?.2)
 }
 
 async fn ask(session: &Session) -> Result<RemoteImage, RuntimeError> {

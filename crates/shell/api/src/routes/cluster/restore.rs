@@ -87,11 +87,15 @@ pub(crate) async fn templates(turn: Turn, request: ApiRequest) -> Answer {
     }
     let shown = |(spec, nodes)| json!({ "Nodes": nodes, "TaskTemplate": spec });
     let reported: Vec<Value> = reported.into_iter().map(shown).collect();
-    Ok(engine::json(&json!({ "TaskTemplate": current, "Reported": reported })))
+    Ok(engine::json(&json!({
+        "TaskTemplate": current, "Reported": reported,
+        "Fingerprint": manager::api::fingerprint(&tasks),
+    })))
 }
 
 pub(crate) async fn adopt(turn: Turn, request: ApiRequest) -> Answer {
-    let id = turn.adopt_service(&request.parameter).await?;
+    let reviewed = Some(request.query.get("fingerprint")).filter(|text| !text.is_empty());
+    let id = turn.adopt_service(&request.parameter, reviewed).await?;
     Ok(engine::json(&json!({ "ID": id.to_string() })))
 }
 

@@ -43,7 +43,9 @@ pub(crate) async fn create(keeper: Keeper, mut request: ApiRequest) -> Answer {
     let wanted = CreateRequest::parse(request.document().await?)?;
     keeper.node().provide_image(&wanted.config.image).await?;
     check_platform(keeper.node(), &wanted.config.image, request.query.get("platform")).await?;
-    let (id, warnings) = finish(async move { keeper.create(&name, wanted).await }).await?;
+    let source = keeper.node().worker_image_warning(&wanted.config.image).await;
+    let (id, mut warnings) = finish(async move { keeper.create(&name, wanted).await }).await?;
+    warnings.extend(source);
     about(&request, &id);
     Ok(engine::created(&json!({ "Id": id, "Warnings": warnings })))
 }
