@@ -160,7 +160,12 @@ fn check_worker_name(view: &Snapshot, worker: NodeId, new: &SharedImage) -> Resu
         let is_own = is_held_by_worker(view, image, worker);
         // A record that has lost its name may still be pinned by a service.
         if !is_own && image.name == new.name && (image.is_current || image.id == new.id) {
-            return Err(held_by(view, image.node));
+            return Err(match image.node == worker {
+                true => {
+                    rejection("this node gave the name as a manager: remove it on a manager first")
+                }
+                false => held_by(view, image.node),
+            });
         }
         // Pinned references are looked up by ID, so the records of one ID have to agree.
         if image.id == new.id && image.architecture != new.architecture {

@@ -191,6 +191,9 @@ impl Daemon {
             answered => answered,
         };
         let answer = answered.map_err(|unsent| lost(&unsent))?;
+        if let Some(warning) = answer.headers().get(engine::WARNING) {
+            eprintln!("{}", String::from_utf8_lossy(warning.as_bytes()));
+        }
         // 304: the container is started or stopped already.
         if answer.status().is_success() || answer.status() == StatusCode::NOT_MODIFIED {
             return Ok(answer);

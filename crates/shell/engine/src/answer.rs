@@ -26,6 +26,9 @@ pub type Body = UnsyncBoxBody<Bytes, Failure>;
 /// Exactly so: docker's command prints the raw JSON of errors when a charset follows.
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
+/// Header with a warning for the user, in answers whose body has no place for one.
+pub const WARNING: &str = "shoal-warning";
+
 /// A body of any kind.
 pub fn boxed<B>(body: B) -> Body
 where

@@ -24,8 +24,8 @@ mod send;
 mod serve;
 
 pub use answer::{
-    Body, Failure, boxed, created, empty, full, json, kind_of_lines, lines, lines_as, list,
-    no_content, pruned, stream, text, whole, whole_up_to,
+    Body, Failure, WARNING, boxed, created, empty, full, json, kind_of_lines, lines, lines_as,
+    list, no_content, pruned, stream, text, whole, whole_up_to,
 };
 pub use fault::{Origin, fault_of, refused};
 pub use fold::{BadJson, of_value, read};

@@ -99,9 +99,12 @@ impl Exchange {
         let request = PeerRequest::decode(&*first.await??)?;
         if let Some(to) = NodeId::from_bytes(&request.node) {
             if !request.image.is_empty() {
-                let role = self.api.snapshot().node(from).map(|node| node.role);
-                if role != Some(NodeRole::Manager) {
-                    let reply = refusal("only a manager may choose the sender of an image");
+                let view = self.api.snapshot();
+                let is_manager = view.node(from).is_some_and(|node| node.role == NodeRole::Manager);
+                let is_keeper =
+                    view.images().any(|one| one.id == request.image && one.keepers.contains(&to));
+                if !is_manager && !is_keeper {
+                    let reply = refusal("that node is no keeper of the image");
                     return write_frame(&mut stream, &reply.encode_to_vec()).await;
                 }
                 return self.connect(stream, from, to, request.image).await;

@@ -101,6 +101,26 @@ impl ContainerRuntime {
         .await
     }
 
+    /// Reads all layers of an image, and fails if one no longer matches its `diff_id`.
+    pub async fn verify_image(&self, reference: &str) -> Result<(), RuntimeError> {
+        let kept = keep_layers(&self.inner).await;
+        let image = self.inner.image(reference)?;
+        let store = Arc::clone(&self.inner.store);
+        let step = "verify the image";
+        blocking(step, move || {
+            let _kept = kept;
+            let diff_ids = ImageConfig::parse(image.config_json.as_bytes())?.rootfs.diff_ids;
+            for (layer, diff_id) in image.layers.iter().zip(diff_ids) {
+                let archive = store.measure_again(layer).map_err(|error| failed(step, &error))?;
+                if archive.digest != diff_id {
+                    return Err(refused(step, format!("cannot reproduce layer {diff_id}")));
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
     /// The compressed archive of an image's layer, counted from below.
     pub async fn send_layer(
         &self,

@@ -39,6 +39,8 @@ fn a_worker_adds_names_of_its_own_and_redefines_none() {
         let (is_built, printed) = build_on(worker, IMAGE, name);
         assert!(is_built && printed.contains(reason), "{printed}");
     }
+    let tagged = worker.shoal(&["image", "tag", "team/app", HOSTED]).unwrap();
+    assert!(tagged.code == 0 && tagged.err.contains("registry host"), "{}", tagged.err);
     assert_ne!(meaning(worker, "team/app"), trusted, "the worker keeps its own build");
     assert_eq!([manager, other].map(|host| meaning(host, "team/app")), [&*trusted; 2]);
     failure(manager, &format!("create --pull never {HOSTED}"));
@@ -98,6 +100,14 @@ fn a_prune_frees_one_node_and_ends_no_name() {
     load(manager);
     let id = run(manager, &format!("image inspect --format {{{{.Id}}}} {IMAGE}"));
     wait_for_copies(&lab, &id, 2);
+    let layer = std::fs::read_dir(worker.data_dir().join("layers")).unwrap().flatten();
+    let outline = layer.map(|layer| layer.path().join("outline")).find(|path| path.exists());
+    let program = outline.unwrap().with_file_name("fs/whoami");
+    let intact = std::fs::read(&program).unwrap();
+    std::fs::write(&program, "damaged").unwrap();
+    run(manager, "image prune -a -f");
+    assert!(has(manager, &id), "the spare copy is damaged");
+    std::fs::write(&program, intact).unwrap();
     wait_until("the prune", SHORT, || {
         run(manager, "image prune -a -f");
         Ok(!has(manager, &id))
@@ -105,5 +115,6 @@ fn a_prune_frees_one_node_and_ends_no_name() {
     .unwrap();
     run(worker, "image prune -a -f");
     assert!(has(worker, &id), "the last copy stays");
+    assert!(failure(worker, &format!("image rm {id}")).contains("last intact copy"));
     assert_eq!(meaning(manager, IMAGE), id);
 }

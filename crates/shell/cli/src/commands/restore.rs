@@ -121,6 +121,7 @@ pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), C
     print_line(format!(
         "The join tokens are new: `shoal swarm join-token worker` prints one.\n\
          Nodes that were removed after the backup are members again: check `shoal node ls`.\n\
+         Settings, such as --worker-images, are as they were at the backup.\n\
          Nodes that joined after the backup are admitted for the next {hours} hours."
     ))?;
     let begun = Instant::now();

@@ -282,13 +282,14 @@ async fn publish_logs(scene: &mut Scene) {
     assert!(matches!(&items[..], [Ok(LogItem::Line(line))] if line.data == "true"), "{items:?}");
 }
 
-/// A stream to the victim for its volume or its image, and an image that it has no task of.
+/// A stream to the victim for its volume or an unshared image, and an image that it has no task
+/// of.
 async fn peer_request(scene: &mut Scene) {
-    let id = scene.view().image_named(VICTIMS_IMAGE).unwrap().id.clone();
+    let id = format!("sha256:{}", "f".repeat(64));
     let victim = bytes_of(VICTIM.0);
     for (node, image, problem) in [
         (victim.clone(), "", "it holds no volume of this node"),
-        (victim, &id, "only a manager may choose the sender of an image"),
+        (victim, &id, "that node is no keeper of the image"),
         (
             bytes::Bytes::new(),
             "docker.io/library/nginx:latest",

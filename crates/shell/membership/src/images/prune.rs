@@ -1,14 +1,21 @@
 //! Prunes this node's images without taking any of them from the cluster.
 //!
-//! Spare copies stay. Any other image that the cluster has a record of is deleted only after the
-//! leader has confirmed that another node keeps a copy, and its names stay in force.
+//! Spare copies stay. Any other image that the cluster has a record of is deleted only after
+//! another keeper has just verified its copy and the leader has agreed. Its names stay in force.
 
-use ports::runtime::RuntimeError;
-use tokio::time::timeout;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ports::runtime::{ImageRecord, RuntimeError};
+use tokio::time::{Instant, timeout};
+use types::{ErrorCode, Fault, NodeId, SharedImage};
 use wire::v1::image_report::Report;
 
 use super::names::REPORT_MAX;
-use crate::Node;
+use crate::{Node, Standing};
+
+/// A node that takes this long to fail counts as not answering.
+const SLOW_FAILURE: Duration = Duration::from_secs(5);
 
 impl Node {
     /// Removes those of the images `among` that no container uses and the cluster can spare: the
@@ -25,13 +32,16 @@ impl Node {
             self.images.table.borrow().is_some() && matches!(announced, Ok(Ok(())));
         let spares = self.spare_images();
         let mut released = Vec::new();
+        let mut silent = BTreeSet::new();
         for id in self.runtime.unused_images(among, all) {
             if spares.iter().any(|spare| spare.id == id) {
                 continue;
             }
             if !is_member || !self.may_be_shared(&id) {
                 released.push(id);
-            } else if has_leader {
+            } else if has_leader
+                && (self.is_alone() || self.is_kept_elsewhere(&id, &mut silent).await)
+            {
                 match timeout(REPORT_MAX, self.report_image(Report::Pruning(id.clone()))).await {
                     Ok(Ok(())) => released.push(id),
                     Ok(Err(fault)) => tracing::info!(image = id, %fault, "image is not pruned"),
@@ -43,6 +53,51 @@ impl Node {
         let deleted = pruned.0.iter().filter_map(|line| line.strip_prefix("Deleted: "));
         self.images.ledger.change(|ledger| deleted.for_each(|id| ledger.forget(id))).await?;
         Ok(pruned)
+    }
+
+    /// Rejects the removal of a spare copy that is the last intact one, unless the removal ends its
+    /// names anyway.
+    ///
+    /// # Errors
+    /// When the image has to stay.
+    pub async fn check_spare_removal(&self, image: &ImageRecord) -> Result<(), Fault> {
+        let outlives = |record: &SharedImage| {
+            record.id == image.id
+                && !(image.references.contains(&record.name) && self.may_withdraw(record))
+        };
+        let Some(record) = self.spare_images().into_iter().find(outlives) else { return Ok(()) };
+        if self.is_kept_elsewhere(&image.id, &mut BTreeSet::new()).await {
+            return Ok(());
+        }
+        let message = format!("this node has the cluster's last intact copy of {}", record.name);
+        Err(Fault::new(ErrorCode::Conflict, message)
+            .hint("remove the name on a manager, or use --force"))
+    }
+
+    /// `true` if another keeper reads its copy now and finds it intact. `silent` collects the nodes
+    /// that don't answer, so that each of them costs one timeout.
+    async fn is_kept_elsewhere(&self, id: &str, silent: &mut BTreeSet<NodeId>) -> bool {
+        let own = self.facts_now().and_then(|facts| facts.node);
+        let keepers: BTreeSet<NodeId> = {
+            let table = self.images.table.borrow();
+            let records = table.iter().flat_map(|table| table.records.values());
+            records.filter(|one| one.id == id).flat_map(|one| one.keepers.clone()).collect()
+        };
+        for keeper in keepers.into_iter().filter(|keeper| Some(*keeper) != own) {
+            if silent.contains(&keeper) {
+                continue;
+            }
+            let asked = Instant::now();
+            let Err(error) = self.verify_copy_on(keeper, id).await else { return true };
+            tracing::info!(image = id, node.id = %keeper, %error, "its copy is not verified");
+            silent.extend((asked.elapsed() >= SLOW_FAILURE).then_some(keeper));
+        }
+        false
+    }
+
+    fn is_alone(&self) -> bool {
+        matches!(self.standing_now(), Standing::Manager(cluster)
+            if cluster.snapshot().nodes().nth(1).is_none())
     }
 
     fn may_be_shared(&self, id: &str) -> bool {

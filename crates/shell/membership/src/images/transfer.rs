@@ -14,6 +14,8 @@ use manager::peers::{read_frame, write_frame};
 use ports::peers::PeerStream;
 use ports::runtime::{ImageRecord, Runtime, RuntimeError};
 use runtime::ImageOffer;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
@@ -35,6 +37,8 @@ const SIGN_PERIOD: Duration = Duration::from_secs(5);
 /// Failures of senders and of the leader; with the pause, more than an election takes.
 const FAILURES_MAX: u32 = 10;
 const FAILURE_PAUSE: Duration = Duration::from_millis(500);
+/// In place of a layer's number: asks the sender to verify its copy. A node of format 3 hangs up.
+const VERIFY: u32 = u32::MAX;
 /// The largest configuration, escaped once more.
 const FRAME_BYTES_MAX: usize = 20 * 1024 * 1024;
 
@@ -54,7 +58,7 @@ impl Node {
     pub(super) async fn fetch_image(&self, image: &str) -> Result<(), RuntimeError> {
         let _turn = self.images.turn(image).await;
         let mut request = PeerRequest { image: image.to_owned(), ..PeerRequest::default() };
-        let (begun, mut failures, mut last) = (Instant::now(), 0, None);
+        let (begun, mut failures, mut last) = (Instant::now(), 0, None::<String>);
         while failures < FAILURES_MAX && begun.elapsed() < WAIT_MAX {
             if self.has_sound_image(image).await? {
                 return Ok(());
@@ -77,7 +81,11 @@ impl Node {
             };
             let Err(error) = fetched else { return Ok(()) };
             tracing::debug!(image, %error, "not fetched yet");
-            (failures, last) = (failures + 1, Some(error.to_string()));
+            failures += 1;
+            // Damage says more than a later node that only lacks the image.
+            if !last.as_ref().is_some_and(|last| last.contains("cannot reproduce layer")) {
+                last = Some(error.to_string());
+            }
         }
         let problem = format!("{image}: {}", last.as_deref().unwrap_or("its nodes are busy"));
         Err(RuntimeError::Failed { step: "fetch the image from another node", problem })
@@ -102,8 +110,23 @@ impl Node {
         self.receive_image(id, self.reach_peer(reply, stream).await?).await
     }
 
+    /// Has a keeper of the image `id` read its copy, and succeeds if that is intact.
+    pub(super) async fn verify_copy_on(&self, keeper: NodeId, id: &str) -> io::Result<()> {
+        let node = wire::bytes_of(keeper.0);
+        let request = PeerRequest { image: id.to_owned(), node, ..PeerRequest::default() };
+        let (reply, stream) = self.ask_for_peer(None, &request).await?;
+        let mut link = self.reach_peer(reply, stream).await?;
+        let verified = async {
+            read_result::<ImageOffer>(&mut link.stream).await?;
+            link.stream.write_u32(VERIFY).await?;
+            link.stream.flush().await?;
+            read_result::<()>(&mut link.stream).await
+        };
+        timeout(OFFER_MAX, verified).await?
+    }
+
     async fn receive_image(&self, image: &str, mut link: PeerLink) -> io::Result<()> {
-        let offer = timeout(OFFER_MAX, read_offer(&mut link.stream)).await??;
+        let offer = timeout(OFFER_MAX, read_result::<ImageOffer>(&mut link.stream)).await??;
         let (link, count) = (Arc::new(Mutex::new(link)), &self.images.received_bytes);
         let fetch = |layer: usize| ask_for_layer(Arc::clone(&link), layer, Arc::clone(count));
         let was_pulled = offer.digests.iter().any(|pinned| !pinned.ends_with(&offer.id));
@@ -125,15 +148,11 @@ impl Node {
 
     /// Serves a node that the leader has allowed this image.
     pub(crate) async fn send_image(&self, image: &str, stream: &mut PeerStream) -> io::Result<()> {
-        let mut making = std::pin::pin!(self.make_offer(image));
-        let offer = loop {
-            match timeout(SIGN_PERIOD, &mut making).await {
-                Ok(offer) => break offer.map_err(|error| error.to_string()),
-                Err(_) => send(stream, &[]).await?,
-            }
-        };
-        send(stream, &serde_json::to_vec(&offer)?).await?;
+        let offer = send_result(stream, self.make_offer(image)).await?;
         while let (Ok(layer), Ok(offer)) = (timeout(WAIT_MAX, stream.read_u32()).await?, &offer) {
+            if layer == VERIFY {
+                return send_result(stream, self.runtime.verify_image(&offer.id)).await.map(drop);
+            }
             let pieces = self.runtime.send_layer(&offer.id, layer as usize).await;
             let mut pieces = pieces.map_err(io::Error::other)?;
             while let Some(piece) = pieces.next().await.transpose()? {
@@ -171,7 +190,23 @@ async fn receive(stream: &mut PeerStream) -> io::Result<Vec<u8>> {
     timeout(SILENCE_MAX, read_frame(stream, FRAME_BYTES_MAX)).await?
 }
 
-async fn read_offer(stream: &mut PeerStream) -> io::Result<ImageOffer> {
+/// Sends the result of `work` as one frame, and signs of life until it is there.
+async fn send_result<T: Serialize>(
+    stream: &mut PeerStream,
+    work: impl Future<Output = Result<T, RuntimeError>>,
+) -> io::Result<Result<T, String>> {
+    let mut work = std::pin::pin!(work);
+    let result = loop {
+        match timeout(SIGN_PERIOD, &mut work).await {
+            Ok(result) => break result.map_err(|error| error.to_string()),
+            Err(_) => send(stream, &[]).await?,
+        }
+    };
+    let frame = serde_json::to_vec(&result)?;
+    send(stream, &frame).await.map(|()| result)
+}
+
+async fn read_result<T: DeserializeOwned>(stream: &mut PeerStream) -> io::Result<T> {
     loop {
         let frame = receive(stream).await?;
         if !frame.is_empty() {

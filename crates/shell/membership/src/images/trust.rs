@@ -63,7 +63,7 @@ impl Node {
             && ledger.own.values().all(|own| own.id != image.id)
     }
 
-    /// Takes the tag from a copy of a worker's image, so that the caller goes on to the registry.
+    /// Takes the tag from a copy of a worker's image, so that the caller asks the registry next.
     pub(super) async fn untag_copy_from_worker(&self, reference: &str) -> Result<(), RuntimeError> {
         let tag = ImageName::parse(reference).ok().and_then(|name| name.tagged());
         // Without a table, the record may still be in force.

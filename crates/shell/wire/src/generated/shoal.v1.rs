@@ -4899,8 +4899,8 @@ pub struct PeerRequest {
     /// only the answer is wanted
     #[prost(bool, tag = "3")]
     pub probe: bool,
-    /// Without an image: the holder of one of the caller's volumes. With one: the node that has built
-    /// the image for the caller, which must be a manager.
+    /// Without an image: the holder of one of the caller's volumes. With one: a keeper of the image,
+    /// or for a manager any node, such as one that has built the image for it.
     #[prost(bytes = "bytes", tag = "4")]
     pub node: ::prost::bytes::Bytes,
 }

@@ -419,10 +419,10 @@ pub(crate) async fn tag(keeper: Keeper, request: ApiRequest) -> Answer {
     let whole_name = read_name(&name)?.to_string();
     node.runtime.tag_image(&request.parameter, &name).await.map_err(|error| fault(&error))?;
     emit_of(&keeper, "tag", &image, &whole_name);
-    sharing::announce(node, &[whole_name], node.origin_of_image(&image)).await;
+    let warning = sharing::announce(node, &[whole_name], node.origin_of_image(&image)).await;
     let mut response = engine::empty();
     *response.status_mut() = http::StatusCode::CREATED;
-    Ok(response)
+    Ok(sharing::with_warning(response, warning))
 }
 
 /// Docker's lines as objects.
@@ -442,6 +442,10 @@ pub(crate) async fn remove(keeper: Keeper, request: ApiRequest) -> Answer {
         Err(missing) => return sharing::remove_elsewhere(node, &request.parameter, missing).await,
     };
     let force = request.query.flag("force");
+    // Removing one of several names keeps the image.
+    if !force && image.references.len() <= 1 {
+        node.check_spare_removal(&image).await?;
+    }
     let lines = node.runtime.remove_image(&request.parameter, force).await;
     let lines = lines.map_err(|error| match error {
         // Docker's status for an image that is in use.

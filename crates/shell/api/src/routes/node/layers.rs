@@ -60,10 +60,12 @@ pub(crate) async fn commit(keeper: Keeper, mut request: ApiRequest) -> Answer {
             let _ = keeper.unpause(&container).await;
         }
         let image = made.map_err(bare_fault)?;
-        sharing::announce(keeper.node(), reference.as_slice(), Some(ImageOrigin::Built)).await;
-        Ok(image.id)
+        let warning =
+            sharing::announce(keeper.node(), reference.as_slice(), Some(ImageOrigin::Built)).await;
+        Ok((image.id, warning))
     });
-    Ok(engine::created(&json!({ "Id": committed.await? })))
+    let (id, warning) = committed.await?;
+    Ok(sharing::with_warning(engine::created(&json!({ "Id": id })), warning))
 }
 
 /// The settings that the new image inherits. A task gives those of its image.
@@ -87,8 +89,10 @@ pub(super) async fn import(keeper: Keeper, request: ApiRequest) -> Answer {
     let image = runtime.import_image(archive, image).await.map_err(bare_fault)?;
     image.references.iter().for_each(|name| images::emit_of(&keeper, "tag", &image, name));
     images::emit_of(&keeper, "import", &image, &image.id);
-    sharing::announce(keeper.node(), &image.references, Some(ImageOrigin::Built)).await;
-    Ok(engine::lines(futures::stream::iter([Progress::status(image.id)])))
+    let warning =
+        sharing::announce(keeper.node(), &image.references, Some(ImageOrigin::Built)).await;
+    let lines = engine::lines(futures::stream::iter([Progress::status(image.id)]));
+    Ok(sharing::with_warning(lines, warning))
 }
 
 /// `comment` is the name of the parameter that holds it.

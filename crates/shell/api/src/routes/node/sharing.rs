@@ -6,7 +6,8 @@
 use std::sync::Arc;
 
 use engine::object::{Descriptor, Distribution, Progress, familiar};
-use engine::{Answer, ApiRequest};
+use engine::{Answer, ApiRequest, Body};
+use http::{HeaderValue, Response};
 use membership::Node;
 use ports::runtime::ImageRecord;
 use serde_json::json;
@@ -30,6 +31,17 @@ pub(super) async fn announce(
         }
     }
     warning
+}
+
+/// Adds the warning as a header, for answers whose body has no place for one.
+pub(super) fn with_warning(
+    mut response: Response<Body>,
+    warning: Option<Progress>,
+) -> Response<Body> {
+    if let Some(value) = warning.and_then(|warning| HeaderValue::try_from(warning.status).ok()) {
+        response.headers_mut().insert(engine::WARNING, value);
+    }
+    response
 }
 
 /// Shares the names of a loaded image. Its record also lists those that it had before.

@@ -61,6 +61,12 @@ impl ImageStore {
         Ok(archive)
     }
 
+    /// As [`Self::archive_of`], but reads the layer now, to notice files that have changed since.
+    pub(crate) fn measure_again(&self, layer: &str) -> io::Result<LayerArchive> {
+        self.note(layer, |notes| notes.archive = None);
+        self.archive_of(layer)
+    }
+
     /// Writes the archive that [`Self::archive_of`] describes.
     pub(crate) fn write_archive(&self, layer: &str, out: &mut dyn Write) -> io::Result<()> {
         let files = self.files_dir(layer);
