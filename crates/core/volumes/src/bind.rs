@@ -175,8 +175,9 @@ fn find_home(input: Input<'_>, volume: &mut Volume, users: &[User<'_>]) {
 }
 
 /// Believes a node that has newer data than the record says: the record is from a restored file,
-/// or the host has joined again. The primary gets the volume's tasks and their secrets, so a node
-/// cannot claim a volume whose primary is serving it, or whose services may not run there.
+/// or the host has joined again. The primary gets the volume's tasks and their secrets, so except
+/// after a recent restore, a node cannot claim a volume whose primary is serving it, or whose
+/// services may not run there.
 fn follow_data(input: Input<'_>, volume: &mut Volume, users: &[User<'_>]) {
     let view = input.view;
     let is_restored = view.restoration().is_some_and(|restored| restored.is_recent(input.now));

@@ -51,7 +51,11 @@ impl Node {
         }
         let pruned = self.runtime.prune_images(&released, all).await?;
         let deleted = pruned.0.iter().filter_map(|line| line.strip_prefix("Deleted: "));
-        self.images.ledger.change(|ledger| deleted.for_each(|id| ledger.forget(id))).await?;
+        let noted = self.images.ledger.change(|ledger| deleted.for_each(|id| ledger.forget(id)));
+        // The images are gone, but a full disk may not have their space back yet.
+        if let Err(error) = noted.await {
+            tracing::warn!(%error, "cannot record that images were pruned");
+        }
         Ok(pruned)
     }
 
