@@ -90,6 +90,7 @@ async fn run(mut config: Config, kept: api::KeptSocket) -> Result<()> {
     sampler.save().await;
     measuring.inspect(|task| task.abort());
     keeper.close().await;
+    node.sync_volumes_before_stop().await;
     node.stop().await;
     stop_keeping.send_replace(true);
     let _ = keeping.await;

@@ -22,9 +22,11 @@ mod guest;
 mod ids;
 mod image_name;
 mod json;
+pub mod last_copy;
 pub mod limits;
 mod local_network;
 mod log_address;
+pub mod loss_bound;
 mod network;
 mod network_map;
 mod node;
@@ -38,6 +40,7 @@ mod size;
 mod spec;
 mod task;
 mod volume;
+mod volume_job;
 mod volume_mounts;
 pub mod volume_policy;
 pub mod wishes;
@@ -97,9 +100,10 @@ pub use spec::{
 };
 pub use task::{Claims, Slot, SlotKey, Tally, Task, TaskState, TaskStatus};
 pub use volume::{
-    ArrivalKind, JobOutcome, LocalVolume, NodeVolumes, ReplicaReport, ReplicaState, Volume,
-    VolumeAction, VolumeArrival, VolumeJob, VolumePhase,
+    ArrivalKind, LocalVolume, LossGuard, NodeVolumes, ReplicaReport, ReplicaState, Scrub, Volume,
+    VolumeArrival, VolumePhase,
 };
+pub use volume_job::{BackupState, JobOutcome, VolumeAction, VolumeJob};
 pub use volume_policy::{BackupKeep, BackupPolicy, VolumePolicy};
 
 /// When an object was made and last changed.

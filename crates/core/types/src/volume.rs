@@ -5,7 +5,9 @@
 
 use base::{Millis, Timestamp};
 
-use crate::{Labels, NodeId, ServiceId, VolumeId, VolumePolicy};
+use crate::{
+    BackupState, JobOutcome, Labels, NodeId, ServiceId, VolumeId, VolumeJob, VolumePolicy,
+};
 
 /// The record of a volume. It changes when the volume's place does, never with a round.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +46,21 @@ pub struct Volume {
     /// The schedule of backups counts from here: the last attempt, or the record's creation.
     pub backup_tried: Timestamp,
     pub backup_done: Option<Timestamp>,
+    pub backups: BackupState,
+    pub loss_guard: LossGuard,
+}
+
+/// Whether the primary pauses its tasks before they write more than `shoal.max-loss` allows.
+///
+/// This is in the record because a new leader has to know it without asking the primary.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum LossGuard {
+    /// The standby is behind or down, and tasks keep writing until their lease expires.
+    #[default]
+    Off = 0,
+    /// The primary must enforce the limit, but has not confirmed that it does.
+    Requested = 1,
+    Enforced = 2,
 }
 
 /// Step of a volume's life. Tasks run in the first two only.
@@ -73,6 +90,8 @@ pub struct VolumeArrival {
     /// Of a failover: the moment of the copy, and a bound of the writes that it lacks.
     pub copy_of: Option<Timestamp>,
     pub loss: Option<Millis>,
+    /// `from` could not open the volume after a move, so it went back to its previous primary.
+    pub is_reverted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,36 +102,6 @@ pub enum ArrivalKind {
     Failover = 2,
     /// The same without a copy: a user has accepted an empty volume.
     Empty = 3,
-}
-
-/// Work for one node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VolumeJob {
-    /// Unique for the volume.
-    pub number: u64,
-    pub node: NodeId,
-    pub action: VolumeAction,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum VolumeAction {
-    Backup,
-    /// Restores the last backup up to `at`: in place, or with a name as another volume.
-    Restore {
-        at: Option<Timestamp>,
-        name: Option<String>,
-    },
-    /// Exchanges the data with that of a kept volume on the home.
-    Use {
-        kept: String,
-    },
-}
-
-/// The end of a job, in words for the user.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JobOutcome {
-    pub number: u64,
-    pub result: Result<String, String>,
 }
 
 /// Everything that a node reports of volumes.
@@ -160,6 +149,21 @@ pub struct ReplicaReport {
     /// A remark for `volume ls`, such as that whole files are read.
     pub remark: Option<String>,
     pub outcome: Option<JobOutcome>,
+    /// On a primary: why its directory cannot be used, such as an unmounted or failing disk.
+    pub failure: Option<String>,
+    /// On a primary: the `shoal.max-loss` that the shims of all its tasks enforce.
+    pub enforced_loss: Option<Millis>,
+    /// On a standby. Earlier releases don't scrub, and report `None`.
+    pub scrub: Option<Scrub>,
+}
+
+/// What a standby has found by reading its copy back.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Scrub {
+    /// Time since the whole copy was last read and found to match the primary.
+    pub verified_age: Option<Millis>,
+    /// Blocks that are known to be damaged and have not been repaired yet.
+    pub damaged_blocks: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -200,6 +204,8 @@ impl Volume {
             outcome: None,
             backup_tried: now,
             backup_done: None,
+            backups: BackupState::default(),
+            loss_guard: LossGuard::Off,
         }
     }
 
@@ -222,6 +228,13 @@ impl Volume {
     }
 }
 
+impl VolumeArrival {
+    #[must_use]
+    pub fn new(from: NodeId, at: Timestamp, kind: ArrivalKind) -> Self {
+        Self { from, at, kind, copy_of: None, loss: None, is_reverted: false }
+    }
+}
+
 impl VolumePhase {
     pub const ALL: [Self; 7] = [
         Self::Open,
@@ -236,14 +249,6 @@ impl VolumePhase {
     #[must_use]
     pub fn admits_tasks(self) -> bool {
         matches!(self, Self::Open | Self::CatchingUp)
-    }
-}
-
-impl VolumeAction {
-    /// `true` if it changes the volume's data, and so waits for [`VolumePhase::Replacing`].
-    #[must_use]
-    pub fn replaces_data(&self) -> bool {
-        matches!(self, Self::Restore { name: None, .. } | Self::Use { .. })
     }
 }
 
@@ -276,6 +281,9 @@ impl ReplicaReport {
             problem: None,
             remark: None,
             outcome: None,
+            failure: None,
+            enforced_loss: None,
+            scrub: None,
         }
     }
 }
@@ -294,9 +302,11 @@ impl NodeVolumes {
     /// Of the volume's home: `true` if the data is gone, and no user has removed it.
     #[must_use]
     pub fn lacks_data(&self, volume: &Volume) -> bool {
-        !matches!(volume.phase, VolumePhase::Opening | VolumePhase::Replacing)
-            && self.named(&volume.name).is_none()
+        let has_failed = self.replica(volume.id).is_some_and(|one| one.failure.is_some());
+        let is_gone = self.named(&volume.name).is_none()
             && !self.removed.contains(&volume.id)
-            && volume.expects_data()
+            && volume.expects_data();
+        !matches!(volume.phase, VolumePhase::Opening | VolumePhase::Replacing)
+            && (has_failed || is_gone)
     }
 }

@@ -24,7 +24,7 @@ pub(crate) fn is_home_lost(input: Input<'_>, volume: &Volume) -> bool {
 /// Stops the tasks of a volume whose data has vanished, until it is back.
 pub(crate) fn decide_missing(input: Input<'_>, volume: &mut Volume) {
     if input.lacks_data(volume) {
-        jobs::end(input, volume, Err("its data is missing".to_owned()));
+        jobs::on_failover(input, volume, "its data is missing");
         (volume.phase, volume.target) = (VolumePhase::Missing, None);
     } else if volume.phase == VolumePhase::Missing && input.is_open(volume) {
         volume.phase = VolumePhase::Open;
@@ -61,7 +61,7 @@ pub(crate) fn decide(input: Input<'_>, group: &mut Group) {
     }
     let Ok(refuge) = refuge(input, group) else { return };
     for volume in group.volumes.iter_mut().filter(|volume| is_stranded(input, volume)) {
-        jobs::end(input, volume, Err("its node is down".to_owned()));
+        jobs::on_failover(input, volume, "its node is down");
         let copy = if is_accepted {
             best_copy(input, volume)
         } else {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use state::Snapshot;
-use types::{Node, NodeId, NodeRole, Revision, Task, Volume};
+use types::{Node, NodeId, NodeRole, Revision, Task, Volume, VolumeId};
 
 use crate::{Input, Memory};
 
@@ -22,6 +22,14 @@ pub(crate) fn groups(view: &Snapshot, volumes: Vec<Volume>) -> Vec<Group> {
         groups.push(gather(view, first, |name| left.remove(name)));
     }
     groups
+}
+
+/// The consistency group of a volume, in ascending order. Empty if it shares no task with another.
+#[must_use]
+pub fn group_of(view: &Snapshot, volume: &Volume) -> Vec<VolumeId> {
+    let mut ids: Vec<VolumeId> = Group::of(view, volume).volumes.iter().map(|one| one.id).collect();
+    ids.sort();
+    if ids.len() > 1 { ids } else { Vec::new() }
 }
 
 fn gather(view: &Snapshot, first: Volume, mut take: impl FnMut(&str) -> Option<Volume>) -> Group {

@@ -6,9 +6,32 @@
 use types::{JobOutcome, Volume, VolumeAction, VolumeJob, VolumePhase};
 
 use crate::Input;
-use crate::group::is_in_use;
+use crate::group::{Group, is_in_use};
 
-pub(crate) fn decide(input: Input<'_>, volume: &mut Volume) {
+pub(crate) fn decide(input: Input<'_>, group: &mut Group) {
+    group.volumes.iter_mut().for_each(|volume| decide_job(input, volume));
+}
+
+/// Called just before a volume gets another primary, and when its data goes missing.
+pub(crate) fn on_failover(input: Input<'_>, volume: &mut Volume, why: &str) {
+    end(input, volume, Err(why.to_owned()));
+}
+
+/// Lines about jobs and backups for the status column. Empty if all is well.
+pub(crate) fn status(_: Input<'_>, volume: &Volume) -> Vec<String> {
+    let running = volume.job.as_ref().map(|job| match job.action {
+        VolumeAction::Backup => "is being backed up".to_owned(),
+        _ => "is being restored".to_owned(),
+    });
+    running.into_iter().collect()
+}
+
+/// Further lines about backups for `explain`.
+pub(crate) fn explain(_: Input<'_>, volume: &Volume) -> Vec<String> {
+    volume.backup_done.map(|at| format!("last backed up at {at}")).into_iter().collect()
+}
+
+fn decide_job(input: Input<'_>, volume: &mut Volume) {
     let Some(job) = volume.job.clone() else { return begin_backup(input, volume) };
     let reported =
         input.replica(volume, Some(job.node)).and_then(|replica| replica.outcome.clone());

@@ -21,6 +21,7 @@ use state::{Author, Change, ChangeSet, Snapshot};
 use types::{NodeId, Volume, VolumeId, limits};
 
 pub use facts::{CONFIRMATION_MAX, Facts, NodeReport};
+pub use group::group_of;
 pub use words::{check_start, check_target, explain, status};
 
 /// Everything that a decision reads.
@@ -56,12 +57,12 @@ pub fn decide(input: Input<'_>, memory: &mut Memory) -> Vec<ChangeSet> {
         if group.volumes.iter().all(|volume| is_stored(input.view, volume))
             && !input.view.is_settling(input.now)
         {
-            for volume in &mut group.volumes {
-                jobs::decide(input, volume);
-                failover::decide_missing(input, volume);
-            }
+            jobs::decide(input, &mut group);
+            group.volumes.iter_mut().for_each(|volume| failover::decide_missing(input, volume));
             moves::decide(input, memory, &mut group, &mut balancing);
             failover::decide(input, &mut group);
+            // Again, so that a restore can take over a volume before it admits tasks.
+            jobs::decide(input, &mut group);
             holders::decide(input, memory, &mut group);
         }
         let changes: Vec<Change> =
@@ -90,7 +91,8 @@ fn change(input: Input<'_>, volume: Volume) -> Option<Change> {
 /// `true` if the node is to be given the volume's record, and so acts on it.
 #[must_use]
 pub fn concerns(input: Input<'_>, volume: &Volume, node: NodeId) -> bool {
-    let has_role = volume.home == Some(node) || volume.holder == Some(node);
+    let has_job = volume.job.as_ref().is_some_and(|job| job.node == node);
+    let has_role = volume.home == Some(node) || volume.holder == Some(node) || has_job;
     match input.replica(volume, Some(node)) {
         // The record of a restored file may name a home that the data has left.
         None => {

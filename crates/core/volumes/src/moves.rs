@@ -108,8 +108,7 @@ fn step(input: Input<'_>, group: &mut Group, target: NodeId) {
 /// Begins the next generation on another node.
 pub(crate) fn arrive(input: Input<'_>, volume: &mut Volume, node: NodeId, kind: ArrivalKind) {
     let from = volume.home.replace(node);
-    volume.arrival =
-        from.map(|from| VolumeArrival { from, at: input.now, kind, copy_of: None, loss: None });
+    volume.arrival = from.map(|from| VolumeArrival::new(from, input.now, kind));
     volume.generation += 1;
     (volume.phase, volume.target, volume.accepts_loss) = (VolumePhase::Opening, None, false);
     set_holder(volume, None);

@@ -4,10 +4,10 @@
 //! Invariant: a reason comes from the very function that the decision uses.
 
 use base::Millis;
-use types::{ArrivalKind, Node, NodeId, Volume, VolumeAction, VolumePhase, VolumePolicy};
+use types::{ArrivalKind, Node, NodeId, Volume, VolumePhase, VolumePolicy};
 
 use crate::group::Group;
-use crate::{Input, Memory, failover, moves};
+use crate::{Input, Memory, failover, jobs, moves};
 
 pub(crate) fn seconds(time: Millis) -> String {
     format!("{} s", time.0.div_ceil(1_000))
@@ -55,10 +55,7 @@ pub fn status(input: Input<'_>, volume: &Volume) -> Vec<String> {
     lines.extend(VolumePolicy::parse(&volume.labels).err().map(|fault| fault.to_string()));
     lines.extend(volume.target.map(|_| format!("moves to {}", name(input, volume.target))));
     lines.extend((volume.phase == VolumePhase::Opening).then(|| format!("opens on {home}")));
-    lines.extend(volume.job.as_ref().map(|job| match job.action {
-        VolumeAction::Backup => "is being backed up".to_owned(),
-        _ => "is being restored".to_owned(),
-    }));
+    lines.extend(jobs::status(input, volume));
     if let Some(id) =
         volume.home.filter(|id| volume.target.is_none() && moves::must_leave(input, &group, *id))
     {
@@ -148,7 +145,7 @@ pub fn explain(input: Input<'_>, volume: &Volume) -> Vec<String> {
             ),
         }
     }));
-    lines.extend(volume.backup_done.map(|at| format!("last backed up at {at}")));
+    lines.extend(jobs::explain(input, volume));
     lines.extend(status(input, volume));
     lines.into_iter().map(|line| format!("{}: {line}", volume.name)).collect()
 }

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::Millis;
-use ports::volumes::{HolderAnswer, VolumeOrder};
+use ports::volumes::{HolderAnswer, VolumeLease, VolumeOrder};
 use tokio::sync::watch;
 use types::volume_policy::LEASE;
-use types::{NodeId, NodeVolumes, ServiceId, Volume, VolumeId};
+use types::{LossGuard, NodeId, NodeVolumes, ServiceId, Volume, VolumeId, loss_bound};
 
 /// The channels of [`ports::volumes::VolumeLinks`] that lead to the agent.
 #[derive(Clone, Debug)]
@@ -33,6 +33,8 @@ pub(crate) struct Standing {
     pub is_open: bool,
     /// The newest question that was answered for this generation.
     pub asked: Option<Millis>,
+    /// The newest answer of the present standby.
+    pub answer: Option<HolderAnswer>,
 }
 
 /// The volumes of one task.
@@ -48,24 +50,51 @@ pub(crate) struct TaskVolumes {
     pub given: Option<Lease>,
 }
 
-/// Ordered from the strictest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lease {
     /// The volume has failed over.
     Over,
-    /// Nobody has answered this daemon yet.
+    /// This daemon has not had the answers that it needs yet.
     Unanswered,
-    Until(Millis),
+    Until(VolumeLease),
     Free,
+}
+
+impl Lease {
+    fn stricter(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Over, _) | (_, Self::Over) => Self::Over,
+            (Self::Unanswered, _) | (_, Self::Unanswered) => Self::Unanswered,
+            (Self::Free, lease) | (lease, Self::Free) => lease,
+            (Self::Until(a), Self::Until(b)) => Self::Until(VolumeLease {
+                kill_at: a.kill_at.min(b.kill_at),
+                pause_at: a.pause_at.into_iter().chain(b.pause_at).min(),
+            }),
+        }
+    }
+}
+
+impl Standing {
+    /// The lease of a replicated volume on its primary.
+    fn lease(&self) -> Option<VolumeLease> {
+        let kill_at = Millis(self.asked?.0 + LEASE.0);
+        if self.volume.loss_guard == LossGuard::Off {
+            return Some(VolumeLease { kill_at, pause_at: None });
+        }
+        // A manager's answer is not enough: the next leader would not know about it.
+        let HolderAnswer { synced, asked, .. } = self.answer?;
+        let pause_at = loss_bound::pause_at(self.volume.policy().max_loss, synced, asked);
+        Some(VolumeLease { kill_at, pause_at: Some(pause_at) })
+    }
 }
 
 impl TaskVolumes {
     pub(crate) fn lease(&self) -> Lease {
         let standings = self.standings.borrow();
-        let one = |Standing { volume, asked, .. }: &Standing| match volume.home == Some(self.node) {
-            true if volume.is_leased() => {
-                asked.map_or(Lease::Unanswered, |at| Lease::Until(Millis(at.0 + LEASE.0)))
-            }
+        let one = |standing @ Standing { volume, .. }: &Standing| match volume.home
+            == Some(self.node)
+        {
+            true if volume.is_leased() => standing.lease().map_or(Lease::Unanswered, Lease::Until),
             false if volume.services.contains(&self.service) && volume.policy().is_copied => {
                 Lease::Over
             }
@@ -75,13 +104,18 @@ impl TaskVolumes {
             .iter()
             .filter_map(|name| standings.volumes.get(name))
             .map(one)
-            .min()
-            .unwrap_or(Lease::Free)
+            .fold(Lease::Free, Lease::stricter)
     }
 
     /// In words: why the task may not be created or started now.
     pub(crate) fn obstacle(&self, now: Millis) -> Option<String> {
-        let is_leased = self.lease() >= Lease::Until(Millis(now.0 + LEASE.0 / 2));
+        let is_leased = match self.lease() {
+            Lease::Over | Lease::Unanswered => false,
+            Lease::Until(VolumeLease { kill_at, pause_at }) => {
+                kill_at.0 >= now.0 + LEASE.0 / 2 && pause_at.is_none_or(|at| at > now)
+            }
+            Lease::Free => true,
+        };
         let standings = self.standings.borrow();
         for name in &self.followed {
             let is_usable =

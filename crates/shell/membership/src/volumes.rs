@@ -9,7 +9,7 @@ use agent::VolumeEnds;
 use futures::future::BoxFuture;
 use ports::peers::PeerStream;
 use ports::volumes::{OpenPeer, VolumeLinks, VolumeOrder};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use types::{ErrorCode, Fault, NodeId};
 use wire::v1::PeerRequest;
 
@@ -23,6 +23,7 @@ const INCOMING_MAX: usize = 256;
 pub(crate) struct Keeper {
     pub incoming: mpsc::Sender<(NodeId, PeerStream)>,
     orders: watch::Receiver<Vec<VolumeOrder>>,
+    stop: mpsc::Sender<oneshot::Sender<()>>,
 }
 
 impl Node {
@@ -33,16 +34,32 @@ impl Node {
     ) -> BoxFuture<'static, ()> {
         let VolumeEnds { orders, report, answers } = ends;
         let (arrivals, incoming) = mpsc::channel(INCOMING_MAX);
-        self.peers
-            .volumes
-            .send_replace(Some(Keeper { incoming: arrivals, orders: orders.clone() }));
+        let (stop_requests, stop) = mpsc::channel(1);
+        let keeper = Keeper { incoming: arrivals, orders: orders.clone(), stop: stop_requests };
+        self.peers.volumes.send_replace(Some(keeper));
         let this = Arc::clone(self);
         let open: OpenPeer =
             Arc::new(move |holder| Box::pin(Arc::clone(&this).reach_holder(holder)));
         Box::pin(node_volumes::keep(
             self.runtime.clone(),
-            VolumeLinks { node, orders, report, answers, open, incoming },
+            VolumeLinks { node, orders, report, answers, open, incoming, stop },
         ))
+    }
+
+    /// Pauses the tasks that have replicated volumes and syncs those volumes one last time, so that
+    /// a failover loses nothing if the daemon does not come back.
+    pub async fn sync_volumes_before_stop(&self) {
+        let Some(keeper) = self.peers.volumes.borrow().clone() else { return };
+        let (done, finished) = oneshot::channel();
+        if keeper.stop.try_send(done).is_ok() {
+            let _ = finished.await;
+        }
+    }
+
+    /// `true` if a service follows this node's volume of that name, even without a task.
+    #[must_use]
+    pub fn is_volume_followed(&self, name: &str) -> bool {
+        self.volume_order(|volume| volume.name == name && !volume.services.is_empty()).is_some()
     }
 
     fn volume_order(&self, is_meant: impl Fn(&types::Volume) -> bool) -> Option<VolumeOrder> {

@@ -11,9 +11,9 @@ use std::{fs, io};
 
 use copy::Replica;
 use ports::Clock;
-use runtime::{ContainerRuntime, Volume, VolumeMark};
+use runtime::{ContainerRuntime, Volume};
 use safefs::remove;
-use types::{ArrivalKind, ReplicaState, VolumeArrival, VolumeId};
+use types::{ArrivalKind, VolumeArrival, VolumeId};
 
 use crate::duty::Duty;
 use crate::home::Source;
@@ -42,44 +42,9 @@ impl Node {
         };
         copies.map(|head| (head.id, head.name)).chain(folders).filter_map(found).collect()
     }
-
-    /// Of a folder and a copy the later one.
-    pub(crate) fn find(&self, id: VolumeId, name: &str) -> io::Result<Option<Found>> {
-        let mark = self.local(name)?.and_then(|volume| volume.mark);
-        let mark = mark.filter(|mark| mark.id == id.to_string());
-        let copy = Replica::peek(&self.copy_dir(id))?.map(|head| Found::copy(name, &head));
-        let folder = mark.map(|mark| Found::new(name, mark.generation, ReplicaState::Open));
-        Ok(copy.into_iter().chain(folder).max_by_key(|found| found.generation))
-    }
-
-    pub(crate) fn local(&self, name: &str) -> io::Result<Option<Volume>> {
-        self.runtime.volume(name).map_err(io::Error::other)
-    }
 }
 
 impl Duty {
-    pub(crate) fn own_mark(&self) -> VolumeMark {
-        VolumeMark { id: self.slot.id.to_string(), generation: self.volume.generation, job: None }
-    }
-
-    /// Makes the folder this generation's, if there is one.
-    pub(crate) fn mark(&self) -> io::Result<()> {
-        let _folder = lock(&self.slot.folder);
-        let Some(local) = self.node.local(&self.slot.name)? else { return Ok(()) };
-        if local.mark.map(|mark| VolumeMark { job: None, ..mark }) != Some(self.own_mark()) {
-            self.node.runtime.mark_volume(&local.name, self.own_mark())?;
-        }
-        Ok(())
-    }
-
-    /// Makes an empty folder unless there is one.
-    pub(crate) async fn create(&self) -> io::Result<()> {
-        let mut empty = Volume::default();
-        empty.labels.clone_from(&self.volume.labels);
-        let made = self.node.runtime.create_volume(&self.slot.name, empty).await;
-        made.map(drop).map_err(io::Error::other)
-    }
-
     /// Leaves a home with its folder and nothing else.
     pub(crate) fn settle(&self) -> io::Result<()> {
         self.keep_copy("was a copy that has not been opened")?;
@@ -92,7 +57,7 @@ impl Duty {
         match self.volume.arrival.map(|arrival| arrival.kind) {
             Some(ArrivalKind::Move) => {}
             Some(ArrivalKind::Empty) => {
-                self.create().await?;
+                self.start_empty().await?;
                 return self.blocking(Self::settle).await;
             }
             _ => self.during(clock::SystemClock.sleep_until(promised)).await?,

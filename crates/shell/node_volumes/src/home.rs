@@ -87,6 +87,11 @@ impl Duty {
         let (mut bytes, generation) = (Vec::new(), self.volume.generation);
         Frame::Questions(self.head()).write(&mut bytes)?;
         loop {
+            // An answer would let the tasks keep writing to a disk that no longer counts.
+            if self.slot.status().failure.is_some() {
+                tokio::time::sleep(TICK).await;
+                continue;
+            }
             bytes.push(b'?');
             let asked = now();
             within(ANSWER_LIMIT, async {
@@ -95,8 +100,9 @@ impl Duty {
                 stream.read_u8().await
             })
             .await?;
+            let synced = self.slot.status().copied_at;
             self.node.answers.send_modify(|all| {
-                all.insert(self.slot.id, HolderAnswer { holder, generation, asked });
+                all.insert(self.slot.id, HolderAnswer { holder, generation, asked, synced });
             });
             tokio::time::sleep(TICK).await;
         }
@@ -112,6 +118,7 @@ impl Duty {
                 return;
             };
             let began = Instant::now();
+            let mut sync_now = self.slot.sync_now.subscribe();
             let round = match self.round(holder, &volume, source, &mut link).await {
                 Ok(round) => round,
                 Err(error) => {
@@ -144,7 +151,14 @@ impl Duty {
             };
             let changed =
                 orders.wait_for(|next| next.as_ref().is_none_or(|one| is_urgent(&one.volume)));
-            let _ = self.during(timeout_at(began + period, async { changed.await.is_ok() })).await;
+            let urgent = async {
+                tokio::select! {
+                    biased;
+                    _ = sync_now.changed() => {}
+                    _ = async { changed.await.is_ok() } => {}
+                }
+            };
+            let _ = self.during(timeout_at(began + period, urgent)).await;
         }
     }
 

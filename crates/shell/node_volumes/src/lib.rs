@@ -5,6 +5,7 @@
 //! Invariant: a volume's folder is deleted only after a move, when every byte of it has been
 //! compared with what the new home confirmed. In all other cases it is renamed and kept.
 
+mod directory;
 mod duty;
 mod handover;
 mod holder;
@@ -12,6 +13,7 @@ mod home;
 mod jobs;
 mod link;
 mod report;
+mod shutdown;
 mod slot;
 
 use std::collections::BTreeMap;
@@ -52,7 +54,7 @@ struct Loops {
 
 /// Follows the orders until they close.
 pub async fn keep(runtime: ContainerRuntime, links: VolumeLinks) {
-    let VolumeLinks { node: id, mut orders, report, answers, open, mut incoming } = links;
+    let VolumeLinks { node: id, mut orders, report, answers, open, mut incoming, stop } = links;
     let (slots, sizes) = Default::default();
     let node = Arc::new(Node { id, runtime, open, report, answers, slots, sizes });
     let mut loops =
@@ -64,6 +66,7 @@ pub async fn keep(runtime: ContainerRuntime, links: VolumeLinks) {
     let mut helpers = JoinSet::new();
     helpers.spawn(report::renew(Arc::clone(&node)));
     helpers.spawn(report::measure(Arc::clone(&node)));
+    helpers.spawn(shutdown::sync_before_stop(Arc::clone(&node), stop));
     loop {
         let all = orders.borrow_and_update().clone();
         loops.hand_out(all);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use base::Millis;
-use types::{LocalVolume, NodeVolumes, ReplicaReport, ReplicaState, VolumePhase};
+use types::{LocalVolume, NodeVolumes, ReplicaReport, ReplicaState, Scrub, VolumePhase};
 
 use crate::home::is_catching_up;
 use crate::slot::Slot;
@@ -109,6 +109,11 @@ impl Node {
             problem: in_the_way.err().map(|error| error.to_string()).or(status.problem.clone()),
             remark: status.remark.clone(),
             outcome: status.outcome.clone(),
+            failure: status.failure.clone().filter(|_| status.read_failed_at.is_some()),
+            scrub: state.is_copy().then(|| Scrub {
+                verified_age: status.verified_at.map(since),
+                damaged_blocks: status.damaged_blocks,
+            }),
             ..ReplicaReport::new(slot.id, slot.name.clone(), generation, state)
         })
     }

@@ -26,6 +26,8 @@ pub(crate) struct Slot {
     pub(crate) streams: mpsc::Sender<Arrived>,
     /// A change ends the present stream of rounds, whose peer is gone or has begun a new one.
     pub(crate) breaks: watch::Sender<()>,
+    /// A change asks the primary for a sync right away.
+    pub(crate) sync_now: watch::Sender<()>,
     /// Held during a round, and while the folder or its record is replaced.
     pub(crate) folder: Mutex<()>,
     status: Mutex<Status>,
@@ -57,6 +59,13 @@ pub(crate) struct Status {
     pub(crate) problem: Option<String>,
     pub(crate) remark: Option<String>,
     pub(crate) outcome: Option<JobOutcome>,
+    /// Why the primary's directory cannot be used. It neither syncs nor asks the standby meanwhile.
+    pub(crate) failure: Option<String>,
+    /// The last time that reading the primary's files failed with an I/O error.
+    pub(crate) read_failed_at: Option<Millis>,
+    /// When the standby's whole copy was last read back and found to match the primary.
+    pub(crate) verified_at: Option<Millis>,
+    pub(crate) damaged_blocks: u64,
 }
 
 impl Found {
@@ -89,9 +98,14 @@ impl Slot {
             problem: None,
             remark: None,
             outcome: None,
+            failure: None,
+            read_failed_at: None,
+            verified_at: None,
+            damaged_blocks: 0,
         });
         let ((streams, arrived), (breaks, folder)) = (mpsc::channel(1), Default::default());
-        (Arc::new(Self { id, name, orders, streams, breaks, folder, status }), arrived)
+        let sync_now = watch::Sender::default();
+        (Arc::new(Self { id, name, orders, streams, breaks, sync_now, folder, status }), arrived)
     }
 
     pub(crate) fn status(&self) -> MutexGuard<'_, Status> {

@@ -18,6 +18,8 @@ use futures::Stream;
 pub use lifecycle::Health;
 use types::{ContainerSpec, DataContent, Labels, LogDriver, TaskResources};
 
+use crate::volumes::VolumeLease;
+
 /// Everything needed to create one container. Names, units and defaults are docker's.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ContainerConfig {
@@ -316,9 +318,9 @@ pub trait Runtime: Send + Sync + 'static {
     /// or start, if it has not. Others take no notice.
     fn prolong(&self, id: &str, until: Millis) -> impl Future<Output = ()> + Send;
 
-    /// Has a container killed at that time of `Clock::monotonic`, with or without a daemon, until
-    /// it is given another time or none. Independent of [`Self::prolong`].
-    fn lease(&self, id: &str, until: Option<Millis>) -> impl Future<Output = ()> + Send;
+    /// Sets the deadlines of a container with replicated volumes, or lifts them. They hold with or
+    /// without a daemon, and are independent of [`Self::prolong`].
+    fn lease(&self, id: &str, lease: Option<VolumeLease>) -> impl Future<Output = ()> + Send;
 
     /// Waits until the container has ended. `Lost` is an end too.
     fn wait(&self, id: &str) -> impl Future<Output = Result<ContainerState, RuntimeError>> + Send;

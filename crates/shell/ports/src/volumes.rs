@@ -11,7 +11,7 @@ use std::sync::Arc;
 use base::Millis;
 use futures::future::BoxFuture;
 pub use lifecycle::word::Word;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use types::{NodeId, NodeVolumes, Secret, Volume, VolumeId};
 
 use crate::peers::PeerStream;
@@ -24,6 +24,9 @@ pub struct VolumeOrder {
     pub holder_address: Option<String>,
     /// Never on a node's disk: after a restart `None` until a manager is heard.
     pub backup_keys: Option<BackupKeys>,
+    /// The volumes that share a task with this one, itself included, in ascending order. Empty if
+    /// there are no others, or if the leader is from an earlier release.
+    pub group: Vec<VolumeId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +44,17 @@ pub struct HolderAnswer {
     pub generation: u64,
     /// The time at which the question was sent, by `Clock::monotonic`.
     pub asked: Millis,
+    /// The moment of the last sync that this standby confirmed, by the same clock.
+    pub synced: Option<Millis>,
+}
+
+/// The deadlines of a container with replicated volumes, by `Clock::monotonic`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VolumeLease {
+    /// After this, another node may start the task.
+    pub kill_at: Millis,
+    /// After this, a failover would lose more than `shoal.max-loss`. A later lease resumes it.
+    pub pause_at: Option<Millis>,
 }
 
 /// Opens a stream to the keeper of another node; fails within half a minute.
@@ -56,4 +70,6 @@ pub struct VolumeLinks {
     pub open: OpenPeer,
     /// Streams that other nodes have opened.
     pub incoming: mpsc::Receiver<(NodeId, PeerStream)>,
+    /// Asks for a last sync before the daemon stops. The sender inside is dropped when it is done.
+    pub stop: mpsc::Receiver<oneshot::Sender<()>>,
 }

@@ -33,6 +33,7 @@ use crate::binary::ShimBinary;
 use crate::fail::{blocking, io_failed, refused};
 use crate::record::ContainerRecord;
 use crate::traces::{read_exit, read_start, shim_has_ended, try_lock};
+use crate::volume::LeaseState;
 
 /// Where a container is, with what only the daemon needs to know.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -112,8 +113,7 @@ pub(crate) struct Container {
     pub(crate) given: Mutex<Vec<MountedDataFile>>,
     /// Until when it may run without a word of the managers, if that has an end.
     pub(crate) lease: AtomicU64,
-    /// End of the lease of its volumes; zero without one.
-    pub(crate) kill_at: AtomicU64,
+    pub(crate) volume_lease: Mutex<LeaseState>,
     /// The last checks of its health, oldest first.
     checks: watch::Sender<Vec<HealthReport>>,
     /// Features that the container's shim says it has.
@@ -145,7 +145,7 @@ impl Container {
             control: Mutex::new(None),
             given: Mutex::new(Vec::new()),
             lease: AtomicU64::new(0),
-            kill_at: AtomicU64::new(0),
+            volume_lease: Mutex::default(),
             checks: watch::Sender::new(Vec::new()),
             // No shim of the first release has a standalone container.
             features: AtomicU32::new(u32::from(record.standalone().is_some())),
@@ -331,7 +331,7 @@ impl Container {
             .arg(&self.dir)
             .env_clear()
             .env(shim::LEASE_VARIABLE, self.lease.load(Ordering::Relaxed).to_string())
-            .env(shim::KILL_AT_VARIABLE, self.kill_at.load(Ordering::Relaxed).to_string())
+            .envs(self.volume_lease().variables())
             .env(shim::READERS_VARIABLE, readers.to_string())
             .envs(shim::open_files::variable())
             .current_dir("/")
@@ -453,6 +453,11 @@ impl Container {
             Report::Hello { features, .. } => {
                 self.features.store(features, Ordering::Relaxed);
                 return;
+            }
+            Report::WriteLimit { is_set, is_reached } => {
+                // A daemon that starts cannot tell this freeze from a user's pause by itself.
+                self.paused.fetch_and(!is_reached, Ordering::Relaxed);
+                return self.volume_lease().confirm(is_set, is_reached);
             }
             Report::Health(report) => return self.add_check(report),
             Report::Output { .. } | Report::Lagged { .. } | Report::Frozen(_) => return,

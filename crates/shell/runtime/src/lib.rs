@@ -512,8 +512,8 @@ impl Runtime for ContainerRuntime {
         operate::stop(&self.container(id)?, grace).await
     }
 
-    async fn lease(&self, id: &str, until: Option<base::Millis>) {
-        self.lease_container(id, until).await;
+    async fn lease(&self, id: &str, lease: Option<ports::volumes::VolumeLease>) {
+        self.lease_container(id, lease).await;
     }
 
     async fn prolong(&self, id: &str, until: base::Millis) {

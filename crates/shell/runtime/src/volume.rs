@@ -6,6 +6,7 @@
 //! creation that did not finish. One that a container has is never removed.
 
 mod exchange;
+mod lease;
 mod tombstones;
 mod writers;
 
@@ -22,6 +23,7 @@ use shim::executor::propagation;
 use shim::files;
 use types::Labels;
 
+pub(crate) use self::lease::LeaseState;
 pub use self::writers::VolumeWriters;
 use crate::events::{Events, RuntimeEvent};
 use crate::fail::{invalid, io_failed, refused};

@@ -43,6 +43,8 @@ pub const LEASE_VARIABLE: &str = "SHOAL_LEASE";
 
 /// The time of [`proto::Request::KillAt`] that a shim begins with.
 pub const KILL_AT_VARIABLE: &str = "SHOAL_KILL_AT";
+/// The same for the time at which the container is paused.
+pub const PAUSE_AT_VARIABLE: &str = "SHOAL_PAUSE_AT";
 
 /// Number of clients that attach right after the start and must miss none of the output.
 pub const READERS_VARIABLE: &str = "SHOAL_READERS";

@@ -47,8 +47,9 @@ pub enum Request {
     /// The container may run until then, by the host's `CLOCK_BOOTTIME`; then the shim stops it,
     /// unless it is told again.
     Lease { until_ms: u64 },
-    /// Kill the container at that time of the same clock, unless told again; zero: never.
-    KillAt { at_ms: u64 },
+    /// Kill the container at `at_ms` of the same clock, and keep it frozen from `pause_ms` on,
+    /// unless told again. Zero means never. Earlier shims ignore `pause_ms`.
+    KillAt { at_ms: u64, pause_ms: u64 },
     /// Stop all processes until then, or until this connection ends.
     Freeze { until_ms: u64 },
     /// Put off the end of this connection's freeze, if that has not come.
@@ -106,6 +107,8 @@ pub enum Report {
     Health(HealthReport),
     /// Answer to `Freeze`: all stand still. To `Thaw`: they did until now.
     Frozen(bool),
+    /// The container has a time at which it is paused, and whether that time has come.
+    WriteLimit { is_set: bool, is_reached: bool },
 }
 
 /// One check, and how things stand after it.
@@ -209,7 +212,10 @@ impl Request {
                 frame(RESIZE, &[rows.to_le_bytes(), columns.to_le_bytes()].concat())
             }
             Self::Lease { until_ms } => frame(LEASE, &until_ms.to_le_bytes()),
-            Self::KillAt { at_ms } => frame(KILL_AT, &at_ms.to_le_bytes()),
+            Self::KillAt { at_ms, pause_ms: 0 } => frame(KILL_AT, &at_ms.to_le_bytes()),
+            Self::KillAt { at_ms, pause_ms } => {
+                frame(KILL_AT, &[at_ms.to_le_bytes(), pause_ms.to_le_bytes()].concat())
+            }
             Self::Freeze { until_ms } => frame(FREEZE, &until_ms.to_le_bytes()),
             Self::KeepFrozen { until_ms } => frame(KEEP_FROZEN, &until_ms.to_le_bytes()),
             Self::Thaw => frame(THAW, &[]),
@@ -267,6 +273,9 @@ impl Report {
                 frame(OUTPUT, &payload)
             }
             Self::Lagged { bytes } => frame(LAGGED, &bytes.to_le_bytes()),
+            Self::WriteLimit { is_set, is_reached } => {
+                frame(WRITE_LIMIT, &[u8::from(*is_set), u8::from(*is_reached)])
+            }
             Self::Frozen(is_so) => frame(FROZEN, &[u8::from(*is_so)]),
             Self::Health(health) => {
                 payload.extend(health.began_ms.to_le_bytes());
@@ -338,7 +347,10 @@ fn parse_request(kind: u8, mut payload: Payload<'_>) -> Result<Option<Request>, 
             mode: u32::from_le_bytes(payload.take()?),
             bytes: payload.rest.to_vec(),
         })),
-        KILL_AT => Some(Request::KillAt { at_ms: u64::from_le_bytes(payload.take()?) }),
+        KILL_AT => Some(Request::KillAt {
+            at_ms: u64::from_le_bytes(payload.take()?),
+            pause_ms: payload.take().map_or(0, u64::from_le_bytes),
+        }),
         FREEZE => Some(Request::Freeze { until_ms: u64::from_le_bytes(payload.take()?) }),
         KEEP_FROZEN => Some(Request::KeepFrozen { until_ms: u64::from_le_bytes(payload.take()?) }),
         THAW => Some(Request::Thaw),
@@ -358,6 +370,10 @@ fn parse_report(kind: u8, mut payload: Payload<'_>) -> Result<Option<Report>, Fr
             bytes: payload.rest.to_vec(),
         }),
         LAGGED => Some(Report::Lagged { bytes: u64::from_le_bytes(payload.take()?) }),
+        WRITE_LIMIT => {
+            let [is_set, is_reached] = payload.take::<2>()?.map(|byte| byte != 0);
+            Some(Report::WriteLimit { is_set, is_reached })
+        }
         FROZEN => Some(Report::Frozen(payload.take::<1>()? != [0])),
         HEALTH => Some(Report::Health(HealthReport {
             began_ms: u64::from_le_bytes(payload.take()?),
@@ -453,6 +469,7 @@ const OUTPUT: u8 = 133;
 const LAGGED: u8 = 134;
 const HEALTH: u8 = 135;
 const FROZEN: u8 = 136;
+const WRITE_LIMIT: u8 = 137;
 
 #[cfg(test)]
 mod tests {
@@ -488,7 +505,11 @@ mod tests {
     #[test]
     fn frames_of_freezes_keep_their_bytes() {
         let time = |kind: u8| vec![10, 0, 0, 0, 1, kind, 7, 0, 0, 0, 0, 0, 0, 0];
-        assert_eq!(Request::KillAt { at_ms: 7 }.encode(), time(10));
+        assert_eq!(Request::KillAt { at_ms: 7, pause_ms: 0 }.encode(), time(10));
+        let limited = Request::KillAt { at_ms: 7, pause_ms: 5 };
+        let mut decoder = Decoder::default();
+        decoder.push(&limited.encode());
+        assert_eq!(decoder.next_request(), Ok(Some(limited)));
         assert_eq!(Request::Freeze { until_ms: 7 }.encode(), time(11));
         assert_eq!(Request::KeepFrozen { until_ms: 7 }.encode(), time(12));
         assert_eq!(Request::Thaw.encode(), [2, 0, 0, 0, 1, 13]);

@@ -151,7 +151,7 @@ impl Disks {
         let keeper = self.nodes.get_mut(&to).filter(|_| !self.unmounted.contains_key(&to))?;
         let (own, part) = (keeper.clock.monotonic(), keeper.parts.get_mut(&message.volume)?);
         if message.is_answer {
-            let answer = HolderAnswer { holder: from, generation, asked };
+            let answer = HolderAnswer { holder: from, generation, asked, synced: None };
             keeper.ends.answers.send_modify(|answers| _ = answers.insert(message.volume, answer));
             part.memory.progress = message.round.map(|(_, state)| state).or(part.memory.progress);
             return None;

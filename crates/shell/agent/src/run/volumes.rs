@@ -104,8 +104,8 @@ impl Volumes {
             let replica = intact.and_then(|report| report.replica(volume.id));
             let is_open = replica
                 .is_some_and(|one| one.generation == volume.generation && one.state.is_open());
-            standings
-                .insert(volume.name.clone(), Standing { volume: volume.clone(), is_open, asked });
+            let standing = Standing { volume: volume.clone(), is_open, asked, answer };
+            standings.insert(volume.name.clone(), standing);
         }
         standings
     }
@@ -148,6 +148,7 @@ fn read(orders: &[v1::VolumeOrder]) -> Vec<VolumeOrder> {
             volume: volume.ok()?,
             holder_address: form.holder_address,
             backup_keys: form.password.map(keys),
+            group: form.group.iter().filter_map(|id| VolumeId::from_bytes(id)).collect(),
         })
     };
     orders.iter().cloned().filter_map(one).collect()

@@ -10,6 +10,7 @@ use lifecycle::Observation;
 use ports::Clock;
 use ports::network::Network;
 use ports::runtime::Runtime;
+use ports::volumes::VolumeLease;
 use types::TaskStatus;
 use types::volume_policy::LEASE;
 
@@ -83,14 +84,18 @@ async fn changed(volumes: &mut TaskVolumes) {
 
 async fn renew<R: Runtime, N, C: Clock>(node: &Node<R, N, C>, id: &str, volumes: &mut TaskVolumes) {
     let (lease, now) = (volumes.lease(), node.clock.monotonic());
-    let until = match (volumes.given.replace(lease), lease) {
+    let kill_at = |kill_at: Millis| VolumeLease { kill_at, pause_at: None };
+    let lease = match (volumes.given.replace(lease), lease) {
         (Some(given), _) if given == lease => return,
-        (_, Lease::Over) => Some(now),
+        (_, Lease::Over) => Some(kill_at(now)),
         // The volume has just got a holder, whose first round is still to come.
-        (Some(Lease::Free), Lease::Unanswered | Lease::Until(_)) => Some(Millis(now.0 + LEASE.0)),
+        (Some(Lease::Free), Lease::Unanswered) => Some(kill_at(Millis(now.0 + LEASE.0))),
+        (Some(Lease::Free), Lease::Until(lease)) => {
+            Some(VolumeLease { kill_at: Millis(now.0 + LEASE.0), ..lease })
+        }
         (_, Lease::Unanswered) => return,
-        (_, Lease::Until(until)) => Some(until),
+        (_, Lease::Until(lease)) => Some(lease),
         (_, Lease::Free) => None,
     };
-    node.runtime.lease(id, until).await;
+    node.runtime.lease(id, lease).await;
 }

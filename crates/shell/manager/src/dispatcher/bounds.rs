@@ -64,7 +64,8 @@ pub(super) fn volumes(mut form: v1::NodeVolumes) -> v1::NodeVolumes {
     form.replicas.retain(|replica| replica.generation <= GENERATION_MAX);
     for replica in &mut form.replicas {
         let outcome = replica.outcome.iter_mut().map(|outcome| &mut outcome.text);
-        for text in replica.problem.iter_mut().chain(&mut replica.remark).chain(outcome) {
+        let reasons = replica.problem.iter_mut().chain(&mut replica.failure);
+        for text in reasons.chain(&mut replica.remark).chain(outcome) {
             shorten(text, limits::STATUS_TEXT_BYTES_MAX);
         }
     }

@@ -50,18 +50,6 @@ struct Hold {
 }
 
 impl ContainerRuntime {
-    /// Has the container killed at `until`, by `CLOCK_BOOTTIME`, unless this is called again.
-    pub async fn lease_container(&self, id: &str, until: Option<Millis>) {
-        let Ok(container) = self.container(id) else { return };
-        let at_ms = until.map_or(0, |until| until.0.max(1));
-        container.kill_at.store(at_ms, Ordering::Relaxed);
-        if container.phase() == Phase::Created {
-            // A shim that is being started has the time before this one.
-            drop(container.shared.turn.lock().await);
-        }
-        container.request(Request::KillAt { at_ms }).await;
-    }
-
     /// Begins to track the writes to a volume. Blocks.
     #[must_use]
     pub fn volume_writers(&self, name: &str) -> VolumeWriters {
@@ -113,7 +101,7 @@ impl ContainerRuntime {
     }
 
     /// In the order of their IDs.
-    fn with_volume(&self, name: &str) -> Vec<Arc<Container>> {
+    pub(super) fn with_volume(&self, name: &str) -> Vec<Arc<Container>> {
         let mut all = self.inner.all_containers();
         all.retain(|one| one.record.volumes.iter().any(|volume| volume == name));
         all

@@ -58,12 +58,16 @@ async fn freezes_end_by_themselves() {
     eventually("the thaw, when the reader is gone", async || !is_frozen()).await;
 }
 
+fn killed_at(kill_at: Millis) -> ports::volumes::VolumeLease {
+    ports::volumes::VolumeLease { kill_at, pause_at: None }
+}
+
 async fn leases_kill_also_the_frozen() {
     let host = Host::new().await;
     let now = || Millis::from_duration(clock_gettime(ClockId::CLOCK_BOOTTIME).unwrap().into());
     for id in ["late", "lifted"] {
         host.runtime.create(&shell(id, "sleep 600")).await.unwrap();
-        host.runtime.lease_container(id, Some(now())).await;
+        host.runtime.lease_container(id, Some(killed_at(now()))).await;
     }
     let error = host.runtime.start("late").await.unwrap_err();
     assert!(error.to_string().contains("must not run twice"), "{error}");
@@ -71,7 +75,7 @@ async fn leases_kill_also_the_frozen() {
     host.runtime.start("lifted").await.unwrap();
     host.runtime.pause("lifted").await.unwrap();
     let until = Millis(now().0 + 300);
-    host.runtime.lease_container("lifted", Some(until)).await;
+    host.runtime.lease_container("lifted", Some(killed_at(until))).await;
     assert_eq!(host.wait("lifted").await.code, 137);
     assert!(now() >= until);
 }

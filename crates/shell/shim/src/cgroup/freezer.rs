@@ -35,6 +35,12 @@ impl Cgroups {
         Err(io::Error::new(io::ErrorKind::TimedOut, "some processes do not stop"))
     }
 
+    /// Starts a freeze without waiting for processes that are blocked on a disk.
+    pub fn begin_freeze(&self, path: &Path) -> io::Result<()> {
+        let (file, frozen, _) = self.freezer(path);
+        fs::write(file, frozen)
+    }
+
     pub fn thaw(&self, path: &Path) -> io::Result<()> {
         let (file, _, thawed) = self.freezer(path);
         fs::write(file, thawed)

@@ -16,7 +16,8 @@ pub(super) struct Hold {
     group: PathBuf,
     /// Milliseconds of `CLOCK_BOOTTIME`.
     pub(super) until: u64,
-    was_paused: bool,
+    /// The container stays frozen when the hold ends.
+    pub(super) was_paused: bool,
 }
 
 impl Hold {
@@ -30,7 +31,8 @@ impl Hold {
         let was_paused = cgroups.is_frozen(group);
         let hold = Self { cgroups: cgroups.clone(), group: group.to_owned(), until, was_paused };
         let limit = give_up.saturating_duration_since(Instant::now()).min(FREEZE_LIMIT);
-        (was_paused || cgroups.freeze(group, limit).is_ok()).then_some(hold)
+        // Even a paused container may still have a process that is waiting for the disk.
+        cgroups.freeze(group, limit).is_ok().then_some(hold)
     }
 
     /// `true` if no process has run since it began.

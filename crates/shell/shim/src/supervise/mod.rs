@@ -12,6 +12,7 @@ mod hold;
 mod lease;
 mod requests;
 mod streams;
+mod write_limit;
 
 use std::collections::VecDeque;
 use std::io;
@@ -31,6 +32,7 @@ use self::clients::Client;
 use self::health::Checks;
 use self::lease::Lease;
 use self::streams::Streams;
+use self::write_limit::WriteLimit;
 use crate::cgroup::Cgroups;
 use crate::container::{self, Running, StartFailure, set_nonblocking};
 use crate::data_files::IncomingDataFiles;
@@ -70,6 +72,7 @@ struct Shim {
     lease: Option<Lease>,
     /// End of the lease of its volumes, in milliseconds of `CLOCK_BOOTTIME`.
     kill_at: Option<u64>,
+    write_limit: WriteLimit,
     /// Readers that are still to attach before the output is read, and until when they may.
     awaited: u32,
     awaited_until: Instant,
@@ -135,11 +138,13 @@ impl Shim {
             given: None,
             lease: None,
             kill_at: lease::given(crate::KILL_AT_VARIABLE).filter(|at| *at > 0),
+            write_limit: WriteLimit::default(),
             awaited,
             awaited_until: Instant::now(),
             move_at: None,
             _inherited_lock: inherited._lock,
         };
+        shim.write_limit.set(lease::given(crate::PAUSE_AT_VARIABLE).unwrap_or(0));
         shim.add_client(UnixStream::from(inherited.control));
         Ok(shim)
     }
@@ -238,6 +243,7 @@ impl Shim {
             }
         };
         self.move_at = None;
+        self.write_limit.end();
         // Descendants may hold the pipes open for ever; what they print later is not waited for.
         let deadline = Instant::now() + DRAIN_LIMIT;
         // A reader that is slow gets the rest later: it must not keep a container from ending.
@@ -348,6 +354,7 @@ impl Shim {
             .into_iter()
             .flatten()
             .chain(self.kill_at.map(lease::instant_of))
+            .chain(self.write_limit.deadline())
             .min();
         let timeout = due.map_or(timeout, |due| {
             let left = due.saturating_duration_since(Instant::now());
@@ -373,6 +380,7 @@ impl Shim {
         if let Some(report) = checks.and_then(|checks| checks.turn(&self.cgroups)) {
             self.tell_health(report);
         }
+        self.enforce_write_limit();
         self.perform_due();
     }
 
@@ -426,7 +434,7 @@ impl Shim {
         }
         let hello = Report::Hello { shim_pid: std::process::id(), features: FEATURES };
         let mut greeting = hello.encode();
-        for report in self.latest.iter().chain(&self.checked) {
+        for report in self.latest.iter().chain(&self.checked).chain(self.write_limit.greeting()) {
             greeting.extend(report.encode());
         }
         self.clients.push(Client::new(stream, greeting));

@@ -49,7 +49,10 @@ impl Shim {
                 }
             }
             (Request::KillAll, _) => self.kill_all(),
-            (Request::KillAt { at_ms }, _) => self.kill_at = (at_ms > 0).then_some(at_ms),
+            (Request::KillAt { at_ms, pause_ms }, _) => {
+                self.kill_at = (at_ms > 0).then_some(at_ms);
+                self.write_limit.set(pause_ms);
+            }
             (Request::Freeze { until_ms }, _) => {
                 // The kill does not wait for a freeze.
                 let give_up = instant_of(until_ms.min(self.kill_at.unwrap_or(u64::MAX)));
@@ -69,7 +72,11 @@ impl Shim {
     }
 
     /// Only what runs has anybody to signal; it is not reaped yet, so the number is still its own.
-    fn signal(&self, number: i32) {
+    fn signal(&mut self, number: i32) {
+        if number == libc::SIGKILL {
+            // On cgroup v1 a frozen process does not die.
+            self.write_limit.end();
+        }
         if let Some(Report::Started { pid, .. }) = &self.latest
             && (1..=64).contains(&number)
         {
@@ -95,7 +102,7 @@ impl Shim {
         let _ = self.cgroups.thaw(&self.launch.cgroup);
     }
 
-    fn kill_all(&self) {
+    fn kill_all(&mut self) {
         self.signal(libc::SIGKILL);
         // The kernel kills the rest of the pid namespace with its first process; this is
         // for a process that was moved out of it.

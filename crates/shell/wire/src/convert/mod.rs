@@ -37,6 +37,7 @@ mod service;
 mod spec;
 mod task;
 mod volume;
+mod volume_job;
 
 pub(crate) use data::data_kind;
 pub(crate) use node::role;

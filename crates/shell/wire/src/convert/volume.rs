@@ -5,11 +5,12 @@
 use base::{Millis, Timestamp};
 use bytes::Bytes;
 use types::{
-    ArrivalKind, Fault, JobOutcome, LocalVolume, NodeId, NodeVolumes, ReplicaReport, ReplicaState,
-    Volume, VolumeAction, VolumeArrival, VolumeJob, VolumePhase,
+    ArrivalKind, Fault, LocalVolume, LossGuard, NodeId, NodeVolumes, ReplicaReport, ReplicaState,
+    Scrub, Volume, VolumeArrival, VolumePhase,
 };
 
-use super::{all, id, ids, optional_id, required, unknown};
+use super::volume_job::{backups, backups_to_wire, job, job_to_wire, outcome, outcome_to_wire};
+use super::{all, id, ids, optional_id, unknown};
 use crate::{bytes_of, v1};
 
 fn node(node: Option<NodeId>) -> Bytes {
@@ -39,11 +40,14 @@ impl From<&Volume> for v1::Volume {
                 kind: arrival.kind as i32,
                 copy_of: arrival.copy_of.map(|at| at.0),
                 loss_ms: arrival.loss.map(|loss| loss.0),
+                reverted: arrival.is_reverted,
             }),
             job: volume.job.clone().map(job_to_wire),
             outcome: volume.outcome.clone().map(outcome_to_wire),
             backup_tried: volume.backup_tried.0,
             backup_done: volume.backup_done.map(|at| at.0),
+            backups: backups_to_wire(&volume.backups),
+            loss_guard: volume.loss_guard as i32,
         }
     }
 }
@@ -73,6 +77,13 @@ impl TryFrom<v1::Volume> for Volume {
             outcome: form.outcome.map(outcome),
             backup_tried: Timestamp(form.backup_tried),
             backup_done: form.backup_done.map(Timestamp),
+            backups: form.backups.map(backups).transpose()?.unwrap_or_default(),
+            loss_guard: match form.loss_guard {
+                0 => LossGuard::Off,
+                1 => LossGuard::Requested,
+                2 => LossGuard::Enforced,
+                other => return Err(unknown("loss_guard", other)),
+            },
         })
     }
 }
@@ -90,34 +101,8 @@ fn arrival(form: &v1::VolumeArrival) -> Result<VolumeArrival, Fault> {
         kind,
         copy_of: form.copy_of.map(Timestamp),
         loss: form.loss_ms.map(Millis),
+        is_reverted: form.reverted,
     })
-}
-
-fn job_to_wire(job: VolumeJob) -> v1::VolumeJob {
-    let (action, at, name) = match job.action {
-        VolumeAction::Backup => (1, None, None),
-        VolumeAction::Restore { at, name } => (2, at.map(|at| at.0), name),
-        VolumeAction::Use { kept } => (3, None, Some(kept)),
-    };
-    v1::VolumeJob { number: job.number, node: bytes_of(job.node.0), action, at, name }
-}
-
-fn job(form: v1::VolumeJob) -> Result<VolumeJob, Fault> {
-    let action = match form.action {
-        1 => VolumeAction::Backup,
-        2 => VolumeAction::Restore { at: form.at.map(Timestamp), name: form.name },
-        3 => VolumeAction::Use { kept: required(form.name, "job.name")? },
-        other => return Err(unknown("job.action", other)),
-    };
-    Ok(VolumeJob { number: form.number, node: id(&form.node, "job.node")?, action })
-}
-
-fn outcome_to_wire(JobOutcome { number, result }: JobOutcome) -> v1::JobOutcome {
-    v1::JobOutcome { number, failed: result.is_err(), text: result.unwrap_or_else(|why| why) }
-}
-
-fn outcome(v1::JobOutcome { number, failed, text }: v1::JobOutcome) -> JobOutcome {
-    JobOutcome { number, result: if failed { Err(text) } else { Ok(text) } }
 }
 
 impl From<NodeVolumes> for v1::NodeVolumes {
@@ -183,6 +168,12 @@ impl From<ReplicaReport> for v1::ReplicaReport {
             remark: report.remark,
             copy_of: report.copy_of.map(|at| at.0),
             outcome: report.outcome.map(outcome_to_wire),
+            failure: report.failure,
+            enforced_loss_ms: report.enforced_loss.map(|time| time.0),
+            scrub: report.scrub.map(|scrub| v1::Scrub {
+                verified_age_ms: scrub.verified_age.map(|time| time.0),
+                damaged_blocks: scrub.damaged_blocks,
+            }),
         }
     }
 }
@@ -212,6 +203,12 @@ impl TryFrom<v1::ReplicaReport> for ReplicaReport {
             remark: form.remark,
             copy_of: form.copy_of.map(Timestamp),
             outcome: form.outcome.map(outcome),
+            failure: form.failure,
+            enforced_loss: form.enforced_loss_ms.map(Millis),
+            scrub: form.scrub.map(|scrub| Scrub {
+                verified_age: scrub.verified_age_ms.map(Millis),
+                damaged_blocks: scrub.damaged_blocks,
+            }),
         })
     }
 }

@@ -301,6 +301,7 @@ pub(super) fn volume() -> types::Volume {
         target: Some(node),
         accepts_loss: true,
         arrival: Some(types::VolumeArrival {
+            is_reverted: false,
             from: node,
             at,
             kind: types::ArrivalKind::Failover,

@@ -21,6 +21,7 @@ use ports::runtime::{
     ImageRecord, LogLine, LogOptions, MountedDataFile, PullItem, RegistryAuth, Runtime,
     RuntimeError,
 };
+use ports::volumes::VolumeLease;
 use tokio::sync::watch;
 use tokio::time::{Duration, sleep};
 use types::{NetworkCheck, NetworkId, NetworkMapUpdate};
@@ -34,8 +35,8 @@ struct Inner {
     /// Until when containers may run without a word of the managers, and how long they take to
     /// stop.
     leases: BTreeMap<String, (Millis, Millis)>,
-    /// Times at which containers are killed, for their volumes.
-    kills: BTreeMap<String, Millis>,
+    /// Times at which containers are paused and killed, for their volumes.
+    kills: BTreeMap<String, VolumeLease>,
     networks: BTreeMap<String, ()>,
     /// Networks that each container was connected to.
     connections: BTreeMap<String, Vec<types::NetworkId>>,
@@ -174,6 +175,13 @@ impl Host {
         self.lock().running()
     }
 
+    /// When each running container is paused for its volumes, by this host's clock.
+    #[must_use]
+    pub fn pause_times(&self) -> Vec<Option<Millis>> {
+        let inner = self.lock();
+        inner.running().iter().map(|id| inner.kills.get(id)?.pause_at).collect()
+    }
+
     /// How often its networks were updated.
     #[must_use]
     pub fn updated(&self) -> u64 {
@@ -287,8 +295,10 @@ impl Runtime for Host {
         let pid = u32::try_from(inner.started).unwrap_or(u32::MAX);
         let exit = inner.exits.get(id).copied();
         let lease = inner.leases.get(id).copied();
-        let mut ends =
-            lease.map(|(until, _)| until).into_iter().chain(inner.kills.get(id).copied());
+        let mut ends = lease
+            .map(|(until, _)| until)
+            .into_iter()
+            .chain(inner.kills.get(id).map(|one| one.kill_at));
         if ends.any(|until| until <= self.clock.monotonic()) {
             let problem = "no manager has been heard for too long".into();
             return Err(RuntimeError::Failed { step: "start", problem });
@@ -317,15 +327,15 @@ impl Runtime for Host {
         Ok(())
     }
 
-    async fn lease(&self, id: &str, until: Option<Millis>) {
+    async fn lease(&self, id: &str, lease: Option<VolumeLease>) {
         self.gate.pass().await;
         self.lock().kills.remove(id);
-        let Some(until) = until else { return };
-        self.lock().kills.insert(id.to_owned(), until);
+        let Some(lease) = lease else { return };
+        self.lock().kills.insert(id.to_owned(), lease);
         let (host, id) = (self.clone(), id.to_owned());
         tokio::spawn(async move {
-            host.clock.sleep_until(until).await;
-            if host.lock().kills.get(&id) == Some(&until) {
+            host.clock.sleep_until(lease.kill_at).await;
+            if host.lock().kills.get(&id) == Some(&lease) {
                 host.end(&id, 137);
             }
         });

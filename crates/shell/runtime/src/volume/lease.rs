@@ -1,0 +1,111 @@
+//! The deadlines that a container's shim enforces for its replicated volumes.
+
+use std::sync::{MutexGuard, PoisonError};
+
+use base::Millis;
+use ports::volumes::VolumeLease;
+use shim::proto::Request;
+
+use crate::ContainerRuntime;
+use crate::container::{Container, Phase};
+
+/// What this daemon has told a container's shim, and what the shim has confirmed.
+#[derive(Debug, Default)]
+pub(crate) struct LeaseState {
+    lease: Option<VolumeLease>,
+    /// The daemon is stopping, so the container stays paused whatever its lease says.
+    is_held: bool,
+    has_limit: bool,
+    is_paused: bool,
+}
+
+impl LeaseState {
+    pub(crate) fn confirm(&mut self, has_limit: bool, is_paused: bool) {
+        self.has_limit = has_limit;
+        self.is_paused = is_paused;
+    }
+
+    /// The deadlines for a shim that is about to start.
+    pub(crate) fn variables(&self) -> [(&'static str, String); 2] {
+        [
+            (shim::KILL_AT_VARIABLE, self.kill_ms().to_string()),
+            (shim::PAUSE_AT_VARIABLE, self.pause_ms().to_string()),
+        ]
+    }
+
+    fn kill_ms(&self) -> u64 {
+        self.lease.map_or(0, |lease| lease.kill_at.0.max(1))
+    }
+
+    fn pause_ms(&self) -> u64 {
+        match self.lease {
+            Some(_) if self.is_held => 1,
+            lease => lease.and_then(|lease| lease.pause_at).map_or(0, |at| at.0.max(1)),
+        }
+    }
+}
+
+impl Container {
+    pub(crate) fn volume_lease(&self) -> MutexGuard<'_, LeaseState> {
+        self.volume_lease.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn send_volume_lease(&self) {
+        if self.phase() == Phase::Created {
+            // A shim that is being started has the previous deadlines.
+            drop(self.shared.turn.lock().await);
+        }
+        let request = {
+            let state = self.volume_lease();
+            Request::KillAt { at_ms: state.kill_ms(), pause_ms: state.pause_ms() }
+        };
+        self.request(request).await;
+    }
+}
+
+impl ContainerRuntime {
+    /// Sets the deadlines of a container, by `CLOCK_BOOTTIME`, or lifts them.
+    pub async fn lease_container(&self, id: &str, lease: Option<VolumeLease>) {
+        let Ok(container) = self.container(id) else { return };
+        container.volume_lease().lease = lease;
+        container.send_volume_lease().await;
+    }
+
+    /// `true` if every container that can write to the volume will be paused by `deadline`, even if
+    /// this daemon dies. Shims of earlier releases never confirm that.
+    #[must_use]
+    pub fn pauses_writers_by(&self, name: &str, deadline: Millis) -> bool {
+        self.with_volume(name).iter().all(|container| {
+            let phase = container.phase();
+            let state = container.volume_lease();
+            let is_in_time = (1..=deadline.0).contains(&state.pause_ms());
+            match phase {
+                // It gets a lease before it starts.
+                Phase::Created => state.lease.is_none() || is_in_time,
+                _ => phase.has_ended() || state.has_limit && is_in_time,
+            }
+        })
+    }
+
+    /// Pauses the volume's leased containers until another daemon renews their lease.
+    pub async fn hold_writers(&self, name: &str) {
+        for container in self.with_volume(name) {
+            let is_leased = {
+                let mut state = container.volume_lease();
+                state.is_held = true;
+                state.lease.is_some()
+            };
+            // Without a lease from this daemon, the request would lift the one that the shim has.
+            if is_leased {
+                container.send_volume_lease().await;
+            }
+        }
+    }
+
+    /// `true` if the shims of all running containers with the volume report them as paused.
+    #[must_use]
+    pub fn are_writers_held(&self, name: &str) -> bool {
+        let all = self.with_volume(name);
+        all.iter().all(|one| !one.phase().is_alive() || one.volume_lease().is_paused)
+    }
+}
