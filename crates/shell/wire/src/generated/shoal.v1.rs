@@ -1573,6 +1573,31 @@ impl ErrorCode {
         }
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BackupState {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct VolumeJob {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub node: ::prost::bytes::Bytes,
+    /// 1 backup, 2 restore, 3 use
+    #[prost(int32, tag = "3")]
+    pub action: i32,
+    #[prost(uint64, optional, tag = "4")]
+    pub at: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "5")]
+    pub name: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct JobOutcome {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(bool, tag = "2")]
+    pub failed: bool,
+    #[prost(string, tag = "3")]
+    pub text: ::prost::alloc::string::String,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Volume {
     #[prost(bytes = "bytes", tag = "1")]
@@ -1617,6 +1642,11 @@ pub struct Volume {
     pub backup_done: ::core::option::Option<u64>,
     #[prost(bool, tag = "19")]
     pub was_copied: bool,
+    #[prost(message, optional, tag = "20")]
+    pub backups: ::core::option::Option<BackupState>,
+    /// 0 off, 1 requested, 2 enforced
+    #[prost(int32, tag = "21")]
+    pub loss_guard: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeArrival {
@@ -1631,29 +1661,8 @@ pub struct VolumeArrival {
     pub copy_of: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "5")]
     pub loss_ms: ::core::option::Option<u64>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct VolumeJob {
-    #[prost(uint64, tag = "1")]
-    pub number: u64,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub node: ::prost::bytes::Bytes,
-    /// 1 backup, 2 restore, 3 use
-    #[prost(int32, tag = "3")]
-    pub action: i32,
-    #[prost(uint64, optional, tag = "4")]
-    pub at: ::core::option::Option<u64>,
-    #[prost(string, optional, tag = "5")]
-    pub name: ::core::option::Option<::prost::alloc::string::String>,
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct JobOutcome {
-    #[prost(uint64, tag = "1")]
-    pub number: u64,
-    #[prost(bool, tag = "2")]
-    pub failed: bool,
-    #[prost(string, tag = "3")]
-    pub text: ::prost::alloc::string::String,
+    #[prost(bool, tag = "6")]
+    pub reverted: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VolumeNumber {
@@ -1683,6 +1692,9 @@ pub struct VolumeOrder {
     /// for a holder: those of the tasks that may come to it
     #[prost(string, repeated, tag = "5")]
     pub images: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// volumes that share a task, this one included
+    #[prost(bytes = "bytes", repeated, tag = "6")]
+    pub group: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
 /// Everything that a node has, each time.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1750,6 +1762,19 @@ pub struct ReplicaReport {
     pub outcome: ::core::option::Option<JobOutcome>,
     #[prost(uint64, optional, tag = "14")]
     pub copy_of: ::core::option::Option<u64>,
+    #[prost(string, optional, tag = "15")]
+    pub failure: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint64, optional, tag = "16")]
+    pub enforced_loss_ms: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "17")]
+    pub scrub: ::core::option::Option<Scrub>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Scrub {
+    #[prost(uint64, optional, tag = "1")]
+    pub verified_age_ms: ::core::option::Option<u64>,
+    #[prost(uint64, tag = "2")]
+    pub damaged_blocks: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Empty {}
