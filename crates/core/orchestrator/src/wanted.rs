@@ -58,7 +58,7 @@ fn decide_replicated<'a>(turn: &mut Turn<'_>, live: KeptSlots<'a>, replicas: u64
 }
 
 /// Keeps `wanted` slots: those that do not run go first, then those on crowded nodes, then high
-/// numbers.
+/// numbers. The slot on the node with the service's data goes last.
 fn scale_down<'a>(turn: &mut Turn<'_>, live: KeptSlots<'a>, wanted: usize) -> KeptSlots<'a> {
     let had = live.len();
     let mut rank: BTreeMap<Option<NodeId>, usize> = BTreeMap::new();
@@ -72,6 +72,14 @@ fn scale_down<'a>(turn: &mut Turn<'_>, live: KeptSlots<'a>, wanted: usize) -> Ke
         order.push((!slot.is_running(), *nth, slot.key, slot));
     }
     order.sort_by_key(|(idle, nth, key, _)| (*idle, *nth, *key));
+    let has_data = turn.view.node_with_data_of(turn.service).and_then(|node| {
+        order
+            .iter()
+            .position(|(.., slot)| slot.current().is_some_and(|task| task.node == Some(node)))
+    });
+    if let Some(at) = has_data {
+        order[..=at].rotate_right(1);
+    }
     let surplus = order.split_off(wanted);
     for (_, _, _, slot) in &surplus {
         for task in slot.tasks.iter().filter(|task| task.desired < TaskState::Remove) {

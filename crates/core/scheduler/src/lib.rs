@@ -8,6 +8,7 @@
 mod ahead;
 mod amounts;
 mod filter;
+mod fit;
 mod nodes;
 mod place;
 mod ports;
@@ -25,6 +26,7 @@ use types::{NodeId, Revision, Service, ServiceId, TaskId};
 use ahead::Ahead;
 use amounts::Amounts;
 use filter::{Filters, Misses};
+pub use fit::{Misfit, check_fit};
 use nodes::Nodes;
 use ports::HostPorts;
 
@@ -152,6 +154,13 @@ fn decide_group(
     }
     if view.follows_volumes(group.service) {
         return volumes::place(view, group, nodes, filters, &allowed, taken, pairs);
+    }
+    if let Some(anchor) = view.node_with_data_of(group.service) {
+        let scarce = (&mut *taken.0, &mut *taken.1);
+        let allowed = (&*allowed, anchor);
+        let rest = volumes::place_first(view, group, nodes, filters, allowed, scarce, pairs);
+        let rest = Group { tasks: &rest, ..*group };
+        return place::spread(view, &rest, nodes, filters, allowed.0, taken, pairs);
     }
     place::spread(view, group, nodes, filters, &allowed, taken, pairs)
 }

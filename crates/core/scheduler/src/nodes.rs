@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::iter::Peekable;
 
-use state::Snapshot;
+use state::{Snapshot, Usage};
 use types::{Node, NodeId, Resources};
 
 /// One node.
@@ -21,7 +21,19 @@ pub(crate) struct Candidate<'a> {
     filed: u32,
 }
 
-impl Candidate<'_> {
+impl<'a> Candidate<'a> {
+    fn new(node: &'a Node, usage: Usage) -> Self {
+        let has = &node.description.resources;
+        Self {
+            node,
+            ready: node.takes_tasks(),
+            tasks: usage.tasks,
+            cpu_free: has.cpu_nanos.saturating_sub(usage.cpu_nanos),
+            memory_free: has.memory_bytes.saturating_sub(usage.memory_bytes),
+            filed: usage.tasks,
+        }
+    }
+
     pub(crate) fn has_room(&self, wanted: &Resources) -> bool {
         self.cpu_free >= wanted.cpu_nanos && self.memory_free >= wanted.memory_bytes
     }
@@ -40,18 +52,15 @@ impl<'a> Nodes<'a> {
     pub(crate) fn of(view: &'a Snapshot) -> Self {
         let mut usages = view.usages().peekable();
         let candidate = |node: &'a std::sync::Arc<Node>| {
-            let usage = value_at(&mut usages, node.id).unwrap_or_default();
-            let has = &node.description.resources;
-            Candidate {
-                node,
-                ready: node.takes_tasks(),
-                tasks: usage.tasks,
-                cpu_free: has.cpu_nanos.saturating_sub(usage.cpu_nanos),
-                memory_free: has.memory_bytes.saturating_sub(usage.memory_bytes),
-                filed: usage.tasks,
-            }
+            Candidate::new(node, value_at(&mut usages, node.id).unwrap_or_default())
         };
         let list: Vec<Candidate<'a>> = view.nodes().map(candidate).collect();
+        Self { list, by_load: None, moved: Vec::new() }
+    }
+
+    /// A list of just this node, as number 0.
+    pub(crate) fn only(view: &Snapshot, node: &'a Node) -> Self {
+        let list = vec![Candidate::new(node, view.usage(node.id))];
         Self { list, by_load: None, moved: Vec::new() }
     }
 

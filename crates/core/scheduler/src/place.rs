@@ -177,12 +177,11 @@ fn just_placed(
 /// A node that no longer fits is counted under what it lacks, and not looked at again.
 fn fits(group: &Group<'_>, nodes: &Nodes<'_>, rank: Rank, misses: &mut Misses) -> bool {
     let spec = &group.revision.spec;
-    let max = spec.placement.max_replicas;
     if !nodes.list[rank.at()].has_room(&spec.resources.reservations) {
         misses.resources += 1;
         return false;
     }
-    if max > 0 && u64::from(rank.own()) >= max {
+    if crate::fit::is_full(group.revision, rank.own()) {
         misses.max_replicas += 1;
         return false;
     }

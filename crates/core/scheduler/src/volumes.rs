@@ -4,7 +4,7 @@
 //! Invariant: a task is placed only after each of its volumes has a record that knows its service.
 
 use state::Snapshot;
-use types::{NodeId, Task, TaskId, Volume, VolumePhase};
+use types::{NodeId, Slot, Task, TaskId, Volume, VolumePhase};
 
 use crate::filter::{AllowedNodes, Filters, Misses};
 use crate::nodes::Nodes;
@@ -46,6 +46,28 @@ pub(crate) fn place(
         unplaced.extend(missed.map(|(_, misses)| misses));
     }
     Some((unplaced.len(), unplaced.into_iter().next()?))
+}
+
+/// Places replica 1 on `anchor` if it fits there, and returns the tasks that are left.
+pub(crate) fn place_first(
+    view: &Snapshot,
+    group: &Group<'_>,
+    nodes: &mut Nodes<'_>,
+    filters: &mut Filters,
+    (allowed, anchor): (&AllowedNodes, NodeId),
+    taken: ScarceResources<'_>,
+    pairs: &mut Vec<(TaskId, NodeId)>,
+) -> Vec<TaskId> {
+    let mut rest = group.tasks.to_vec();
+    let is_first = |id: &TaskId| view.task(*id).is_some_and(|task| task.slot == Slot::Replica(1));
+    if let Some(at) = rest.iter().position(is_first) {
+        let first = Group { tasks: &[rest[at]], ..*group };
+        let narrowed = only(view, nodes, allowed, anchor, "");
+        if place::spread(view, &first, nodes, filters, &narrowed, taken, pairs).is_none() {
+            rest.remove(at);
+        }
+    }
+    rest
 }
 
 fn place_of(view: &Snapshot, group: &Group<'_>, task: &Task, pairs: &[(TaskId, NodeId)]) -> Place {

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use types::{Service, Task, Volume, VolumePhase, limits};
+use types::{Fault, NodeId, Service, ServiceSpec, Task, Volume, VolumePhase, limits};
 
 use crate::apply::Refusal;
 use crate::{Event, Snapshot};
@@ -24,6 +24,40 @@ impl Snapshot {
     #[must_use]
     pub fn follows_volumes(&self, service: &Service) -> bool {
         service.spec.follows_volumes() && self.format_level() >= limits::PEERS_LEVEL
+    }
+
+    /// The node that has the data from when the service had a single replica. Replica 1 stays there
+    /// while the service is scaled up, and that task is the one left when it is scaled down again.
+    #[must_use]
+    pub fn node_with_data_of(&self, service: &Service) -> Option<NodeId> {
+        if self.volumes.is_empty() {
+            return None;
+        }
+        let records = service.spec.unslotted_volumes().filter_map(|name| self.volume(&name));
+        records.filter(|volume| !volume.apart.contains(&service.id)).find_map(|volume| volume.home)
+    }
+
+    /// Rejects an update that would give each replica its own empty volume in place of one that is
+    /// replicated or backed up. The labels may be the volume's own, which the spec doesn't show.
+    ///
+    /// # Errors
+    /// Names the label and the volume.
+    pub fn check_scaling(&self, service: &Service, spec: &ServiceSpec) -> Result<(), Fault> {
+        if !matches!(spec.mode, types::ServiceMode::Replicated(2..)) {
+            return Ok(());
+        }
+        for volume in spec.unslotted_volumes().filter_map(|name| self.volume(&name)) {
+            let Some(label) = volume.policy().protection() else { continue };
+            if volume.services.contains(&service.id) {
+                let name = &volume.name;
+                let problem = format!(
+                    "volume {name} can have only one writer, and further replicas would each get \
+                     an empty volume: use one replica, or name the volume NAME-{{{{.Task.Slot}}}}"
+                );
+                return Err(Fault::invalid(label, problem));
+            }
+        }
+        Ok(())
     }
 
     /// The volumes that the task's slot follows.

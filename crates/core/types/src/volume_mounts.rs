@@ -30,6 +30,17 @@ impl ServiceSpec {
         self.followed_volumes(Slot::Replica(1)).next().is_some()
     }
 
+    /// Names of the volumes that a single replica would follow, and that several replicas would
+    /// each have on their own node.
+    pub fn unslotted_volumes(&self) -> impl Iterator<Item = String> {
+        let mounts = self.task.container.mounts.iter();
+        let followed = mounts.filter(|mount| self.check_follows_with(mount, 1).is_ok());
+        followed.filter_map(|mount| {
+            self.volume_name(mount, 1)
+                .filter(|name| self.volume_name(mount, 2).as_ref() == Some(name))
+        })
+    }
+
     /// Checks the labels of volumes. It is no part of [`Self::check`], which also judges what
     /// earlier releases have stored with such labels.
     ///
@@ -56,6 +67,11 @@ impl ServiceSpec {
     }
 
     fn check_follows(&self, mount: &Mount) -> Result<(), &'static str> {
+        self.check_follows_with(mount, u64::MAX)
+    }
+
+    /// Judges the service as if it had at most `replicas_max` replicas.
+    fn check_follows_with(&self, mount: &Mount, replicas_max: u64) -> Result<(), &'static str> {
         if mount.kind != MountKind::Volume || mount.source.is_empty() {
             return Err("needs a volume with a name");
         }
@@ -77,7 +93,9 @@ impl ServiceSpec {
             .volume_name(mount, 1)
             .ok_or("needs a name with no other placeholders than .Service.Name and .Task.Slot")?;
         let is_asked = said.is_some() || labels.keys().any(|label| VolumePolicy::reads(label));
-        if replicas > 1 && (!is_asked || Some(first) == self.volume_name(mount, 2)) {
+        if replicas.min(replicas_max) > 1
+            && (!is_asked || Some(first) == self.volume_name(mount, 2))
+        {
             return Err("tasks on several nodes share this name: write NAME-{{.Task.Slot}}");
         }
         Ok(())

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use base::{IdSource, Millis};
 use state::Snapshot;
 use types::{
-    Labels, LocalVolume, Node, NodeId, ReplicaReport, Service, Slot, Task, TaskState, Volume,
-    VolumeId, VolumePhase, VolumePolicy, limits,
+    Labels, LocalVolume, LossGuard, Node, NodeId, ReplicaReport, Service, Slot, Task, TaskState,
+    Volume, VolumeId, VolumePhase, VolumePolicy, limits,
 };
 
 use crate::Input;
@@ -207,7 +207,7 @@ fn follow_data(input: Input<'_>, volume: &mut Volume, users: &[User<'_>]) {
     if generation > volume.generation || has_rejoined {
         (volume.home, volume.generation, volume.phase) =
             (Some(node), generation, VolumePhase::Open);
-        (volume.holder, volume.holder_is_whole) = (None, false);
+        crate::holders::set_holder(volume, None);
         (volume.target, volume.arrival, volume.job) = (None, None, None);
     }
 }
@@ -235,14 +235,17 @@ fn bind(input: Input<'_>, volume: &mut Volume, users: &[User<'_>]) {
     };
     let own = users.iter().filter(|(service, _)| !volume.apart.contains(&service.id));
     let said: Labels = own.flat_map(|(_, labels)| read(labels)).collect();
-    let was_copied = volume.policy().is_copied;
+    let before = volume.policy();
     if !said.is_empty() {
         volume.labels = said;
     } else if let Some(local) = local.filter(|_| volume.labels.is_empty()) {
         volume.labels = read(&local.labels);
     }
     let policy = volume.policy();
-    volume.holder_is_whole &= was_copied == policy.is_copied;
+    volume.holder_is_whole &= before.is_copied == policy.is_copied;
+    if before.max_loss != policy.max_loss {
+        volume.loss_guard = LossGuard::Off;
+    }
 
     let is_user = |id: &types::ServiceId| users.iter().any(|(service, _)| service.id == *id);
     volume.services.retain(|id| is_user(id) && policy.follows && !is_shared);

@@ -37,7 +37,7 @@ pub struct NodeReport {
 }
 
 impl<'a> Input<'a> {
-    fn since(self, then: Millis) -> Millis {
+    pub(crate) fn since(self, then: Millis) -> Millis {
         Millis(self.monotonic.0.saturating_sub(then.0))
     }
 

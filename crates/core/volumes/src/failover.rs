@@ -6,12 +6,15 @@
 
 use base::Millis;
 use types::limits::{BEAT_PERIOD_MAX, SUSPICION_PERIOD};
+use types::loss_bound::{self, Outage};
 use types::volume_policy::WORD;
-use types::{ArrivalKind, NodeId, ReplicaReport, ReplicaState, Volume, VolumePhase};
+use types::{
+    ArrivalKind, LossGuard, NodeId, ReplicaReport, ReplicaState, TaskState, Volume, VolumePhase,
+};
 
-use crate::group::{Group, is_in_use};
+use crate::group::{Group, is_in_use, tasks};
 use crate::words::seconds;
-use crate::{Input, Memory, jobs, moves};
+use crate::{CONFIRMATION_MAX, Input, Memory, jobs, moves};
 
 pub(crate) fn is_stranded(input: Input<'_>, volume: &Volume) -> bool {
     volume.phase == VolumePhase::Missing || is_home_lost(input, volume)
@@ -21,14 +24,49 @@ pub(crate) fn is_home_lost(input: Input<'_>, volume: &Volume) -> bool {
     volume.home.is_some_and(|home| input.is_lost(home))
 }
 
-/// Stops the tasks of a volume whose data has vanished, until it is back.
-pub(crate) fn decide_missing(input: Input<'_>, volume: &mut Volume) {
-    if input.lacks_data(volume) {
-        jobs::on_failover(input, volume, "its data is missing");
-        (volume.phase, volume.target) = (VolumePhase::Missing, None);
-    } else if volume.phase == VolumePhase::Missing && input.is_open(volume) {
-        volume.phase = VolumePhase::Open;
+/// Stops the tasks of a volume whose data has vanished until it is back, and those of a group
+/// whose primary a user has given up on.
+pub(crate) fn decide_missing(input: Input<'_>, group: &mut Group) {
+    let is_overruled =
+        group.volumes.iter().any(|volume| volume.accepts_loss && is_impaired(input, volume));
+    for volume in &mut group.volumes {
+        if volume.phase == VolumePhase::Missing {
+            continue;
+        }
+        if input.lacks_data(volume) || is_overruled && has_copy_to_promote(volume) {
+            jobs::on_failover(input, volume, "its data is missing");
+            volume.phase = VolumePhase::Missing;
+            volume.target = None;
+        }
     }
+    if group.volumes.iter().all(|volume| !volume.accepts_loss) {
+        let is_back = |one: &&mut Volume| one.phase == VolumePhase::Missing && input.is_open(one);
+        group.volumes.iter_mut().filter(is_back).for_each(|one| one.phase = VolumePhase::Open);
+    }
+}
+
+fn has_copy_to_promote(volume: &Volume) -> bool {
+    volume.holder_is_whole && !matches!(volume.phase, VolumePhase::Opening | VolumePhase::Replacing)
+}
+
+/// `true` if the primary is up but not doing its job, so that a user may promote the standby.
+/// A healthy volume is moved instead, which loses nothing.
+pub(crate) fn is_impaired(input: Input<'_>, volume: &Volume) -> bool {
+    let late = loss_bound::late_after(volume.policy().max_loss);
+    let wanted = || tasks(input.view, volume).filter(|task| task.is_active());
+    let is_down =
+        wanted().next().is_some() && wanted().all(|task| task.status.state != TaskState::Running);
+    !is_stranded(input, volume)
+        && has_copy_to_promote(volume)
+        && best_copy(input, volume).is_some()
+        && (is_down
+            || input.problem(volume, volume.home).is_some()
+            || input.copy_age(volume).is_none_or(|age| age > late))
+}
+
+/// `true` if no task can be writing to a stranded volume any more.
+pub(crate) fn can_take_over(input: Input<'_>, volume: &Volume) -> bool {
+    is_fenced(input, volume) && !may_live_on_word(input, volume)
 }
 
 /// Of a stranded volume: `true` if no task runs on its home, and none can start there.
@@ -55,7 +93,7 @@ pub(crate) fn decide(input: Input<'_>, group: &mut Group) {
     }
     let is_accepted = stranded().any(|volume| volume.accepts_loss);
     let is_needless = stranded().all(|volume| volume.services.is_empty())
-        || stranded().any(|volume| may_live_on_word(input, volume));
+        || !stranded().all(|volume| can_take_over(input, volume));
     if !is_accepted && (is_needless || obstacle(input, group).is_some()) {
         return;
     }
@@ -86,9 +124,10 @@ pub(crate) fn refuge(input: Input<'_>, group: &Group) -> Result<NodeId, &'static
         // The old home of a move that never opened still has the data, and opens it again.
         true => best_copy(input, volume)
             .or_else(|| {
-                input
-                    .replicas(volume)
-                    .find(|(node, one)| !one.state.is_copy() && !input.is_lost(*node))
+                input.replicas(volume).find(|(node, one)| {
+                    let has_dead_disk = one.failure.is_some() && one.problem.is_some();
+                    !one.state.is_copy() && !has_dead_disk && !input.is_lost(*node)
+                })
             })
             .map(|(node, _)| node),
         false => volume.home,
@@ -115,18 +154,31 @@ fn best_copy<'a>(input: Input<'a>, volume: &Volume) -> Option<(NodeId, &'a Repli
     })
 }
 
-/// Time from the copy's moment to the first sign that the home failed to give.
+/// The longest span of writes that this copy can lack.
 fn loss(input: Input<'_>, volume: &Volume, holder: NodeId, copy: &ReplicaReport) -> Option<Millis> {
-    // A holder that has restarted may have heard the home up to then.
-    let at_holder = input.aged(holder, copy.home_silence).unwrap_or(Millis::ZERO);
-    let silence = input.silence(volume.home?).min(at_holder);
-    let age = input.aged(holder, copy.copy_age)?;
-    Some(Millis(age.0.saturating_sub(silence.0).saturating_add(BEAT_PERIOD_MAX.0)))
+    let is_standby = volume.holder == Some(holder) && copy.generation == volume.generation;
+    let is_enforced = is_standby && volume.loss_guard == LossGuard::Enforced;
+    // A standby that has restarted may have answered the primary up to then, and a former standby
+    // doesn't know who else did.
+    let standby_silence = input.aged(holder, copy.home_silence).filter(|_| is_standby);
+    let outage = Outage {
+        copy_age: input.aged(holder, copy.copy_age)?,
+        standby_silence: standby_silence.unwrap_or(Millis::ZERO),
+        // The previous leader may have renewed leases for a moment after this one took over.
+        manager_silence: input
+            .silence(volume.home?)
+            .min(Millis(input.since(input.facts.leads_since).0.saturating_sub(CONFIRMATION_MAX.0))),
+        enforced: is_enforced.then(|| volume.policy().max_loss),
+    };
+    // Once the tasks have stopped, the copy cannot lack more than its age.
+    let by_age = Millis(outage.copy_age.0.saturating_add(BEAT_PERIOD_MAX.0));
+    Some(if can_take_over(input, volume) { outage.loss().min(by_age) } else { outage.loss() })
 }
 
 /// In words: why the group does not fail over unasked.
 pub(crate) fn obstacle(input: Input<'_>, group: &Group) -> Option<String> {
-    group.volumes.iter().filter(|volume| is_stranded(input, volume)).find_map(|volume| {
+    let mut stranded = group.volumes.iter().filter(|volume| is_stranded(input, volume));
+    let of_member = stranded.find_map(|volume| {
         let (name, policy) = (&volume.name, volume.policy());
         let Some(holder) = volume.holder.filter(|_| policy.is_copied) else {
             return Some(format!("{name} has no copy"));
@@ -140,6 +192,9 @@ pub(crate) fn obstacle(input: Input<'_>, group: &Group) -> Option<String> {
         let Some(copy) = input.replica(volume, volume.holder).filter(|_| is_whole) else {
             return Some(format!("the copy of {name} on {there} is not whole"));
         };
+        if copy.scrub.is_some_and(|scrub| scrub.damaged_blocks > 0) {
+            return Some(format!("the copy of {name} on {there} is damaged"));
+        }
         let silence = input.aged(holder, copy.home_silence).unwrap_or(Millis::MAX);
         if silence < SUSPICION_PERIOD && volume.phase != VolumePhase::Missing {
             return Some(format!("{there} still hears it, so its tasks run on there"));
@@ -153,5 +208,20 @@ pub(crate) fn obstacle(input: Input<'_>, group: &Group) -> Option<String> {
             )),
             Some(_) => None,
         }
-    })
+    });
+    of_member.or_else(|| inconsistency(input, group))
+}
+
+/// Volumes of one task fail over only together, and only to copies of the same moment. Otherwise a
+/// database could find its data ahead of its log.
+fn inconsistency(input: Input<'_>, group: &Group) -> Option<String> {
+    let moment = |volume: &Volume| {
+        let copy = input.replica(volume, volume.holder).filter(|_| is_stranded(input, volume));
+        copy.map(|copy| (volume.holder, copy.copy_of))
+    };
+    let first = group.volumes.iter().find(|volume| is_stranded(input, volume))?;
+    let on_same_node = |other: &&Volume| other.home == first.home;
+    let other =
+        group.volumes.iter().filter(on_same_node).find(|one| moment(one) != moment(first))?;
+    Some(format!("{} and {} have no copies of the same moment", first.name, other.name))
 }

@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use scheduler::Misfit;
 use state::Snapshot;
-use types::{Node, NodeId, NodeRole, Revision, Task, Volume, VolumeId};
+use types::{LocalVolume, Node, NodeId, NodeRole, Revision, Task, TaskId, Volume, VolumeId};
 
 use crate::{Input, Memory};
 
@@ -89,6 +90,34 @@ impl Group {
     /// # Errors
     /// In words: why the node cannot take the group.
     pub(crate) fn check_node(&self, input: Input<'_>, node: &Node) -> Result<(), &'static str> {
+        self.check_storage(input, node)?;
+        match self.volumes.iter().all(|volume| volume.home == Some(node.id)) {
+            true => Ok(()),
+            false => self.check_fit(input.view, node),
+        }
+    }
+
+    /// Asks the scheduler whether the group's tasks could start on the node now.
+    pub(crate) fn check_fit(&self, view: &Snapshot, node: &Node) -> Result<(), &'static str> {
+        let own = || self.volumes.iter().flat_map(|volume| tasks(view, volume));
+        let arriving: Vec<TaskId> = own().map(|task| task.id).collect();
+        let mut revisions = self.revisions(view);
+        // A task that is there already is counted in the node's usage.
+        revisions.retain(|revision| {
+            !own().any(|task| task.service == revision.service && task.node == Some(node.id))
+        });
+        scheduler::check_fit(view, node, &revisions, &arriving).map_err(|misfit| match misfit {
+            Misfit::NotReady => "it takes no tasks",
+            Misfit::Constraints | Misfit::Platform => "the constraints of a service exclude it",
+            Misfit::Devices => "it lacks a device that a task needs",
+            Misfit::Resources => "it has no room for the reservations of the tasks",
+            Misfit::MaxReplicas => "it already runs as many replicas as a node may have",
+            Misfit::HostPorts => "a host port that a task publishes is in use there",
+        })
+    }
+
+    /// Checks that the node can keep the group's data, even if its tasks don't fit there for now.
+    fn check_storage(&self, input: Input<'_>, node: &Node) -> Result<(), &'static str> {
         if !node.takes_tasks() {
             return Err("it takes no tasks");
         }
@@ -100,16 +129,6 @@ impl Group {
         }
         if self.volumes.iter().all(|volume| volume.home == Some(node.id)) {
             return Ok(());
-        }
-        let (mut usage, has) = (input.view.usage(node.id), &node.description.resources);
-        for wanted in
-            self.revisions(input.view).iter().map(|revision| &revision.spec.resources.reservations)
-        {
-            usage.cpu_nanos = usage.cpu_nanos.saturating_add(wanted.cpu_nanos);
-            usage.memory_bytes = usage.memory_bytes.saturating_add(wanted.memory_bytes);
-        }
-        if usage.cpu_nanos > has.cpu_nanos || usage.memory_bytes > has.memory_bytes {
-            return Err("it has no room for the reservations of the tasks");
         }
         let new = || self.volumes.iter().filter(|volume| volume.home != Some(node.id));
         let is_used = |volume: &Volume| {
@@ -133,13 +152,20 @@ impl Group {
         Ok(())
     }
 
-    /// Nodes that could take the group, apart from `home`.
+    /// Nodes that could take the group and run its tasks, apart from `home`.
     pub(crate) fn candidates<'a>(
         &self,
         input: Input<'a>,
         memory: &Memory,
         home: NodeId,
     ) -> Vec<&'a Node> {
+        let mut nodes = self.stores(input, memory, home);
+        nodes.retain(|node| self.check_node(input, node).is_ok());
+        nodes
+    }
+
+    /// Nodes that could keep the group's data, apart from `home`.
+    fn stores<'a>(&self, input: Input<'a>, memory: &Memory, home: NodeId) -> Vec<&'a Node> {
         let is_shunned = |node: &Node| {
             self.volumes.iter().any(|volume| memory.shunned.contains_key(&(volume.id, node.id)))
         };
@@ -148,10 +174,15 @@ impl Group {
             .nodes()
             .map(|node| &**node)
             .filter(|node| node.id != home && input.answers(node.id));
-        others.filter(|node| !is_shunned(node) && self.check_node(input, node).is_ok()).collect()
+        others.filter(|node| !is_shunned(node) && self.check_storage(input, node).is_ok()).collect()
     }
 
-    /// The best node for copies. Managers come first, as they are reached without a leader.
+    /// What makes a node a poor standby, the worse problem first. Less is better.
+    pub(crate) fn drawbacks(&self, view: &Snapshot, node: &Node) -> (bool, bool) {
+        (self.check_fit(view, node).is_err(), is_indispensable(view, node))
+    }
+
+    /// The best standby. If the tasks fit nowhere else, a copy is still better than none.
     pub(crate) fn choose_holder(
         &self,
         input: Input<'_>,
@@ -163,8 +194,34 @@ impl Group {
             let holds = self.volumes.iter().any(|volume| volume.holder == Some(node.id));
             let copies =
                 input.view.volumes().filter(|volume| volume.holder == Some(node.id)).count();
-            (!holds, node.spec.labels.get("zone") == zone, node.role != NodeRole::Manager, copies)
+            (
+                self.drawbacks(input.view, node),
+                !holds,
+                node.spec.labels.get("zone") == zone,
+                !self.has_old_data(input, node.id),
+                // A manager can be reached without a leader.
+                node.role != NodeRole::Manager,
+                copies,
+            )
         };
-        self.candidates(input, memory, home).into_iter().min_by_key(rank).map(|node| node.id)
+        self.stores(input, memory, home).into_iter().min_by_key(rank).map(|node| node.id)
     }
+
+    /// `true` if a sync to the node would only have to send differences.
+    fn has_old_data(&self, input: Input<'_>, node: NodeId) -> bool {
+        let Some(report) = input.report(node) else { return false };
+        self.volumes.iter().any(|volume| {
+            let is_retained = |local: &LocalVolume| {
+                local.name.rsplit_once(".kept-").is_some_and(|(name, _)| name == volume.name)
+            };
+            report.volumes.replica(volume.id).is_some()
+                || report.volumes.local.iter().any(is_retained)
+        })
+    }
+}
+
+/// `true` if the cluster has no leader without this node. When such a standby goes down, nobody is
+/// left to renew the primary's lease.
+pub(crate) fn is_indispensable(view: &Snapshot, node: &Node) -> bool {
+    node.manager.is_some() && view.nodes().filter(|one| one.manager.is_some()).nth(2).is_none()
 }

@@ -4,13 +4,16 @@
 //! Invariant: a copy counts only once the home knows its holder, and so runs on a lease.
 
 use base::Millis;
-use types::{NodeId, ReplicaState, Volume, VolumePhase};
+use types::{LossGuard, Node, NodeId, ReplicaState, Volume, VolumePhase};
 
 use crate::group::Group;
 use crate::{Input, Memory};
 
-/// A holder may reboot without its copy being sent anew; one that has failed rests as long.
+/// A standby that has reported a problem is not chosen again for this long.
 const PATIENCE: Millis = Millis::from_secs(600);
+/// A better standby has to stay better for this long, because changing costs a full sync. Updates
+/// of other services take a node's resources and ports for a few seconds.
+const STEADY: Millis = Millis::from_secs(10);
 
 pub(crate) fn decide(input: Input<'_>, memory: &mut Memory, group: &mut Group) {
     for at in 0..group.volumes.len() {
@@ -48,20 +51,45 @@ fn wanted(
     if has_failed {
         memory.shunned.insert((volume.id, holder.id), Millis(input.monotonic.0 + PATIENCE.0));
     }
+    // Its copy is too old for a failover by now. It is kept until the next one is verified.
     let is_gone = holder.is_lost()
-        && (!volume.holder_is_whole || input.now.since(holder.status.since) >= PATIENCE);
+        && (!volume.holder_is_whole || input.silence(holder.id) >= volume.policy().max_loss);
     let is_apart = group.volumes.iter().any(|other| other.holder.is_some_and(|id| id != holder.id));
     let is_unfit = has_failed
         || is_gone
         || is_apart
         || holder.is_drained()
-        || !group.allows(input.view, holder);
+        || !group.allows(input.view, holder)
+        || is_outdone(input, memory, group, volume, holder);
     // A copy in a bad place is better than none.
     is_unfit.then(|| group.choose_holder(input, memory, home)).flatten().or(volume.holder)
+}
+
+/// `true` if another node has been free of this standby's drawbacks for a while.
+fn is_outdone(
+    input: Input<'_>,
+    memory: &mut Memory,
+    group: &Group,
+    volume: &Volume,
+    standby: &Node,
+) -> bool {
+    let drawbacks = group.drawbacks(input.view, standby);
+    let has_better = || {
+        let best = volume.home.and_then(|home| group.choose_holder(input, memory, home));
+        let best = best.and_then(|best| input.view.node(best));
+        best.is_some_and(|best| group.drawbacks(input.view, best) < drawbacks)
+    };
+    if drawbacks == (false, false) || !input.answers(standby.id) || !has_better() {
+        memory.outdone.remove(&volume.id);
+        return false;
+    }
+    let since = *memory.outdone.entry(volume.id).or_insert(input.monotonic);
+    input.since(since) >= STEADY
 }
 
 pub(crate) fn set_holder(volume: &mut Volume, holder: Option<NodeId>) {
     if volume.holder != holder {
         (volume.holder, volume.holder_is_whole) = (holder, false);
+        volume.loss_guard = LossGuard::Off;
     }
 }

@@ -9,6 +9,7 @@ mod bind;
 mod facts;
 mod failover;
 mod group;
+mod guard;
 mod holders;
 mod jobs;
 mod moves;
@@ -18,7 +19,7 @@ use std::collections::BTreeMap;
 
 use base::{Millis, Timestamp};
 use state::{Author, Change, ChangeSet, Snapshot};
-use types::{NodeId, Volume, VolumeId, limits};
+use types::{NodeId, Scrub, Volume, VolumeId, limits};
 
 pub use facts::{CONFIRMATION_MAX, Facts, NodeReport};
 pub use group::group_of;
@@ -41,6 +42,8 @@ pub struct Memory {
     shunned: BTreeMap<(VolumeId, NodeId), Millis>,
     /// Beginnings of the waits for a last round.
     sealing: BTreeMap<VolumeId, Millis>,
+    /// Since when another node would be a better standby.
+    outdone: BTreeMap<VolumeId, Millis>,
 }
 
 /// Decides the next step of every volume.
@@ -58,12 +61,13 @@ pub fn decide(input: Input<'_>, memory: &mut Memory) -> Vec<ChangeSet> {
             && !input.view.is_settling(input.now)
         {
             jobs::decide(input, &mut group);
-            group.volumes.iter_mut().for_each(|volume| failover::decide_missing(input, volume));
+            failover::decide_missing(input, &mut group);
             moves::decide(input, memory, &mut group, &mut balancing);
             failover::decide(input, &mut group);
             // Again, so that a restore can take over a volume before it admits tasks.
             jobs::decide(input, &mut group);
             holders::decide(input, memory, &mut group);
+            group.volumes.iter_mut().for_each(|volume| guard::decide(input, volume));
         }
         let changes: Vec<Change> =
             group.volumes.into_iter().filter_map(|volume| change(input, volume)).collect();
@@ -110,6 +114,17 @@ pub fn concerns(input: Input<'_>, volume: &Volume, node: NodeId) -> bool {
         }
         Some(replica) if has_role || !replica.state.is_copy() => true,
         // The node would delete its copy, which may be the last of the data.
-        Some(_) => input.is_open(volume) && (volume.holder.is_none() || volume.holder_is_whole),
+        Some(_) => input.is_open(volume) && is_standby_verified(input, volume),
     }
+}
+
+/// `true` if the volume needs no standby, or has one that has read its copy back.
+fn is_standby_verified(input: Input<'_>, volume: &Volume) -> bool {
+    if volume.holder.is_none() {
+        return !volume.policy().is_copied || input.is_abandoned(volume);
+    }
+    // A standby of an earlier release doesn't scrub, and never will.
+    let is_sound = |scrub: Scrub| scrub.verified_age.is_some() && scrub.damaged_blocks == 0;
+    volume.holder_is_whole
+        && input.replica(volume, volume.holder).is_some_and(|copy| copy.scrub.is_none_or(is_sound))
 }

@@ -6,7 +6,8 @@
 
 use base::Millis;
 use types::{
-    ArrivalKind, JobOutcome, NodeId, ReplicaState, ServiceId, Volume, VolumeArrival, VolumePhase,
+    ArrivalKind, JobOutcome, NodeId, ReplicaState, ServiceId, Task, Volume, VolumeArrival,
+    VolumePhase, limits,
 };
 
 use crate::group::{Group, is_in_use, tasks};
@@ -17,6 +18,10 @@ use crate::{Input, Memory};
 const SEALING_MAX: Millis = Millis::from_secs(120);
 /// Until a move that has failed is tried again unasked.
 const RETRY: Millis = Millis::from_secs(30);
+/// The same for a move that stopped the tasks in vain.
+const RETRY_AFTER_RETURN: Millis = Millis::from_secs(600);
+/// A task that has no room waits this long for it before its volume moves.
+const PENDING_MAX: Millis = Millis::from_secs(10);
 
 /// `balancing`: services of which a volume has begun to move in this turn.
 pub(crate) fn decide(
@@ -26,12 +31,7 @@ pub(crate) fn decide(
     balancing: &mut Vec<ServiceId>,
 ) {
     if group.volumes.iter().any(|volume| volume.phase == VolumePhase::Opening) {
-        for volume in group.volumes.iter_mut().filter(|one| one.phase == VolumePhase::Opening) {
-            if input.is_open(volume) {
-                volume.phase = VolumePhase::Open;
-            }
-        }
-        return;
+        return decide_opening(input, memory, group);
     }
     // A failed move is shown for as long as it is not tried again.
     for volume in &mut group.volumes {
@@ -57,6 +57,55 @@ pub(crate) fn decide(
         Some(why) => give_up(input, memory, group, target, &why),
         None => step(input, group, target),
     }
+}
+
+/// Admits tasks once the new primary has opened every volume. Until then nothing has been written
+/// there, so the group can still go back to the node that it came from.
+fn decide_opening(input: Input<'_>, memory: &mut Memory, group: &mut Group) {
+    let mut opening: Vec<&mut Volume> =
+        group.volumes.iter_mut().filter(|volume| volume.phase == VolumePhase::Opening).collect();
+    if opening.iter().all(|volume| input.is_open(volume)) {
+        opening.iter_mut().for_each(|volume| volume.phase = VolumePhase::Open);
+        return;
+    }
+    let Some(why) = opening.iter().find_map(|volume| opening_failure(input, volume)) else {
+        return;
+    };
+    let origins: Option<Vec<NodeId>> =
+        opening.iter().map(|one| intact_origin(input, one)).collect();
+    for (volume, origin) in opening.into_iter().zip(origins.unwrap_or_default()) {
+        let until = Millis(input.monotonic.0 + RETRY_AFTER_RETURN.0);
+        memory.shunned.extend(volume.home.map(|failed| ((volume.id, failed), until)));
+        arrive(input, volume, origin, ArrivalKind::Move);
+        if let Some(arrival) = &mut volume.arrival {
+            arrival.is_reverted = input.view.format_level() >= limits::VOLUME_SAFETY_LEVEL;
+        }
+        // The node has nothing to open: it marks the directory that it still has.
+        volume.phase = VolumePhase::Open;
+        volume.outcome = Some(JobOutcome { number: 0, result: Err(format!("not moved: {why}")) });
+    }
+}
+
+fn opening_failure(input: Input<'_>, volume: &Volume) -> Option<String> {
+    let home = volume.home?;
+    if input.is_lost(home) {
+        return Some(format!("{} is down", input.view.node_name(home)));
+    }
+    if volume.target.is_some() && volume.target == volume.arrival.map(|arrival| arrival.from) {
+        return Some("the move was called off".to_owned());
+    }
+    input.problem(volume, volume.home).filter(|_| input.is_known_to_home(volume))
+}
+
+/// The previous primary, if it is up and still has the data that it had before this generation.
+fn intact_origin(input: Input<'_>, volume: &Volume) -> Option<NodeId> {
+    let from = volume.arrival.filter(|arrival| arrival.kind != ArrivalKind::Empty)?.from;
+    let data = input.replica(volume, Some(from))?;
+    let is_intact = !data.state.is_copy()
+        && data.generation + 1 == volume.generation
+        && data.failure.is_none()
+        && input.local(&volume.name, Some(from)).is_some();
+    (is_intact && input.answers(from) && !input.is_lost(from)).then_some(from)
 }
 
 fn leaves(volume: &Volume, target: NodeId) -> bool {
@@ -162,7 +211,17 @@ pub(crate) fn must_leave(input: Input<'_>, group: &Group, home: NodeId) -> bool 
     is_followed
         && input.view.node(home).is_some_and(|node| {
             let is_paused = node.spec.availability == types::Availability::Pause;
-            node.is_drained() || !group.allows(input.view, node) || is_paused && waits()
+            let is_stuck = || {
+                let is_late = |task: &Task| {
+                    task.node.is_none() && input.now.since(task.meta.created) >= PENDING_MAX
+                };
+                let mut all = group.volumes.iter().flat_map(|volume| tasks(input.view, volume));
+                node.takes_tasks() && all.any(is_late) && group.check_fit(input.view, node).is_err()
+            };
+            node.is_drained()
+                || !group.allows(input.view, node)
+                || is_paused && waits()
+                || is_stuck()
         })
 }
 

@@ -4,9 +4,10 @@
 //! Invariant: a reason comes from the very function that the decision uses.
 
 use base::Millis;
-use types::{ArrivalKind, Node, NodeId, Volume, VolumePhase, VolumePolicy};
+use types::volume_policy::WORD;
+use types::{ArrivalKind, LossGuard, Node, NodeId, Volume, VolumePhase, VolumePolicy, limits};
 
-use crate::group::Group;
+use crate::group::{Group, is_indispensable};
 use crate::{Input, Memory, failover, jobs, moves};
 
 pub(crate) fn seconds(time: Millis) -> String {
@@ -37,8 +38,12 @@ pub fn check_target(input: Input<'_>, volume: &Volume, node: &Node) -> Result<()
 /// # Errors
 /// In words: why accepting a loss would not help.
 pub fn check_start(input: Input<'_>, volume: &Volume) -> Result<Option<String>, &'static str> {
+    if failover::is_impaired(input, volume) {
+        return Ok(Some(format!("{} is up, and has the newest data", name(input, volume.home))));
+    }
     if !failover::is_stranded(input, volume) {
-        return Err("its node is not down, and its data is not missing");
+        return Err("its node is not down, and its data is not missing; \
+                    `shoal volume move` takes it to another node without any loss");
     }
     let group = Group::of(input.view, volume);
     failover::refuge(input, &group).map(|_| failover::obstacle(input, &group))
@@ -78,7 +83,11 @@ fn of_stranded(input: Input<'_>, volume: &Volume, group: &Group) -> String {
     let home = name(input, volume.home);
     let (cause, lost) = match failover::is_home_lost(input, volume) {
         true => (format!("{home} is down"), &*home),
-        false => (format!("its data is missing on {home}"), "the data"),
+        false => {
+            let failure = input.replica(volume, volume.home).and_then(|one| one.failure.as_ref());
+            let detail = failure.map(|why| format!(" ({why})")).unwrap_or_default();
+            (format!("its data is missing on {home}{detail}"), "the data")
+        }
     };
     let start = format!("`shoal volume start {} --accept-loss`", volume.name);
     match failover::obstacle(input, group) {
@@ -105,13 +114,45 @@ fn of_copy(input: Input<'_>, volume: &Volume, group: &Group) -> Option<String> {
         (_, Some(age)) => {
             format!("the copy is {} old, {} are allowed", seconds(age), seconds(policy.max_loss))
         }
-        _ => {
-            let bare = group.volumes.iter().find(|other| !other.policy().is_copied)?;
-            format!(
-                "does not fail over unasked: its task also needs {}, which has no copy",
-                bare.name
-            )
-        }
+        _ => return weakness(input, volume, group),
+    })
+}
+
+/// Why a volume with a fresh copy is less safe than it looks.
+fn weakness(input: Input<'_>, volume: &Volume, group: &Group) -> Option<String> {
+    if let Some(bare) = group.volumes.iter().find(|other| !other.policy().is_copied) {
+        let name = &bare.name;
+        return Some(format!(
+            "does not fail over unasked: its task also needs {name}, which has no copy"
+        ));
+    }
+    let policy = volume.policy();
+    let node = input.view.node(volume.holder?)?;
+    let standby = name(input, volume.holder);
+    let scrub = input.replica(volume, volume.holder).and_then(|copy| copy.scrub);
+    if let Some(blocks) = scrub.map(|scrub| scrub.damaged_blocks).filter(|blocks| *blocks > 0) {
+        return Some(format!("repairing {blocks} damaged blocks of the copy on {standby}"));
+    }
+    let is_unguarded = match volume.loss_guard {
+        LossGuard::Off => input.view.format_level() < limits::VOLUME_SAFETY_LEVEL,
+        LossGuard::Requested => input.is_known_to_home(volume),
+        LossGuard::Enforced => false,
+    };
+    if is_unguarded && policy.max_loss.0 < policy.round_period().0 + WORD.0 + 1_000 {
+        return Some(
+            "automatic failover is not ready; if this lasts, finish upgrading the nodes and run \
+             `shoal service update --force`"
+                .to_owned(),
+        );
+    }
+    if let Err(why) = group.check_fit(input.view, node) {
+        return Some(format!("its task could not start on the standby {standby}: {why}"));
+    }
+    is_indispensable(input.view, node).then(|| {
+        format!(
+            "its task stops if the standby {standby} goes down, because the cluster has no leader \
+             without that manager: add a worker"
+        )
     })
 }
 
@@ -127,6 +168,13 @@ pub fn explain(input: Input<'_>, volume: &Volume) -> Vec<String> {
     lines.extend(volume.arrival.map(|arrival| {
         let (from, at) = (input.view.node_name(arrival.from), arrival.at);
         match (arrival.kind, arrival.copy_of.zip(arrival.loss)) {
+            (ArrivalKind::Move, _) if arrival.is_reverted => {
+                format!("came back at {at} because {from} could not open it, nothing was lost")
+            }
+            (ArrivalKind::Empty, _) if arrival.copy_of.is_some() => {
+                let of = arrival.copy_of.unwrap_or(at);
+                format!("restored at {at} from the backup of {of}; {from} keeps any newer data")
+            }
             (ArrivalKind::Move, _) => format!("moved from {from} at {at}, nothing was lost"),
             (ArrivalKind::Empty, _) if volume.home == Some(arrival.from) => {
                 format!("began empty at {at}, because its data was missing")
@@ -140,7 +188,7 @@ pub fn explain(input: Input<'_>, volume: &Volume) -> Vec<String> {
             }
             (_, Some((moment, loss))) => format!(
                 "the copy of {moment}. At most {} of writes are lost; if {from} was only cut off, \
-                 they are kept there, with those that came later",
+                 they are kept there",
                 seconds(loss)
             ),
         }

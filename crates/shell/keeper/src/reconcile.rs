@@ -13,6 +13,7 @@ use nix::libc::SIGKILL;
 use ports::runtime::{ContainerState, Runtime as _};
 use tokio::time::{Instant, sleep_until};
 use types::Fault;
+use types::last_copy::Permit;
 
 use crate::container::{Pending, Standalone};
 use crate::{Keeper, Settings, StopOptions, fault, locked};
@@ -189,7 +190,7 @@ impl Keeper {
             let volume = &point.mount.source;
             if !volume.is_empty()
                 && !runtime.is_volume_used(volume)
-                && let Err(error) = runtime.remove_volume(volume).await
+                && let Err(error) = runtime.remove_volume(volume, Permit::named_by_user()).await
             {
                 tracing::warn!(volume, %error, "an anonymous volume stays");
             }

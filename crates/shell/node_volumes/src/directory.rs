@@ -1,12 +1,13 @@
-//! The primary's directory: finding it, marking it as the cluster's, and checking that it is there.
+//! The primary's directory: finding it, creating it, and marking it as the cluster's.
 
 use std::io;
 
 use copy::Replica;
-use runtime::{Volume, VolumeMark};
+use runtime::{DirectoryFault, Volume, VolumeMark};
 use types::{ReplicaState, VolumeId};
 
 use crate::duty::Duty;
+use crate::link::ended;
 use crate::slot::Found;
 use crate::{Node, lock};
 
@@ -30,14 +31,31 @@ impl Duty {
         VolumeMark { id: self.slot.id.to_string(), generation: self.volume.generation, job: None }
     }
 
-    /// Makes the folder this generation's, if there is one.
+    /// Makes the directory this generation's, if there is one. Fails if it is not the volume's own.
     pub(crate) fn mark(&self) -> io::Result<()> {
         let _folder = lock(&self.slot.folder);
-        let Some(local) = self.node.local(&self.slot.name)? else { return Ok(()) };
-        if local.mark.map(|mark| VolumeMark { job: None, ..mark }) != Some(self.own_mark()) {
-            self.node.runtime.mark_volume(&local.name, self.own_mark())?;
+        let runtime = &self.node.runtime;
+        let checked = runtime.check_volume_directory(&self.slot.name);
+        let failure = match &checked {
+            Err(fault) if self.node.is_failure(&self.slot, fault) => Some(fault.to_string()),
+            Err(DirectoryFault::Unknown(error)) => return Err(ended(error)),
+            _ => self.slot.status().failure.clone(),
+        };
+        if let Some(failure) = failure {
+            return Err(ended(failure));
         }
-        Ok(())
+        let Some(local) = self.node.local(&self.slot.name)? else { return Ok(()) };
+        let own = self.own_mark();
+        let known = local.mark.filter(|mark| VolumeMark { job: None, ..mark.clone() } == own);
+        match (checked, known) {
+            (Ok(true), Some(_)) => Ok(()),
+            (Ok(_), known) => runtime.mark_volume(&local.name, known.unwrap_or(own)),
+            // Nothing protects the volume yet, so it may get another directory or a disk.
+            (Err(DirectoryFault::Replaced), known) => {
+                runtime.mark_volume(&local.name, known.unwrap_or(own))
+            }
+            (Err(_), _) => Ok(()),
+        }
     }
 
     /// Makes an empty folder unless there is one.
@@ -48,8 +66,17 @@ impl Duty {
         made.map(drop).map_err(io::Error::other)
     }
 
-    /// Opens the volume without its data, after a user has accepted the loss.
+    /// Opens the volume with whatever is at its path, after a user has accepted the loss.
     pub(crate) async fn start_empty(&self) -> io::Result<()> {
-        self.create().await
+        self.create().await?;
+        self.blocking(|duty| {
+            let _folder = lock(&duty.slot.folder);
+            duty.node.runtime.mark_volume_anew(&duty.slot.name, duty.own_mark())?;
+            let mut status = duty.slot.status();
+            status.failure = None;
+            status.read_failed_at = None;
+            Ok(())
+        })
+        .await
     }
 }

@@ -43,6 +43,7 @@ struct Node {
     slots: Mutex<BTreeMap<VolumeId, Arc<Slot>>>,
     /// Of local volumes, as last measured.
     sizes: Mutex<BTreeMap<String, u64>>,
+    health: Mutex<report::Health>,
 }
 
 /// The loops, which end with this. Their blocking work ends when its orders close.
@@ -55,8 +56,8 @@ struct Loops {
 /// Follows the orders until they close.
 pub async fn keep(runtime: ContainerRuntime, links: VolumeLinks) {
     let VolumeLinks { node: id, mut orders, report, answers, open, mut incoming, stop } = links;
-    let (slots, sizes) = Default::default();
-    let node = Arc::new(Node { id, runtime, open, report, answers, slots, sizes });
+    let (slots, sizes, health) = Default::default();
+    let node = Arc::new(Node { id, runtime, open, report, answers, slots, sizes, health });
     let mut loops =
         Loops { node: Arc::clone(&node), orders: BTreeMap::new(), running: JoinSet::new() };
     let own = Arc::clone(&node);

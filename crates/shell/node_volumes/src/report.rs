@@ -3,13 +3,17 @@
 //! Owns: its content, and how often the disk is read for it. Does not know: who reads it.
 //! Invariant: a step of a move is reported only while the order asks for it.
 
+mod health;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
 use base::Millis;
-use types::{LocalVolume, NodeVolumes, ReplicaReport, ReplicaState, Scrub, VolumePhase};
+use runtime::DirectoryFault;
+use types::{LocalVolume, LossGuard, NodeVolumes, ReplicaReport, ReplicaState, Scrub, VolumePhase};
 
+pub(crate) use self::health::Health;
 use crate::home::is_catching_up;
 use crate::slot::Slot;
 use crate::{Node, TICK, blocking, lock, now};
@@ -52,9 +56,29 @@ impl Node {
     pub(crate) fn publish_all(&self) -> std::io::Result<()> {
         // Held to the end, so that no earlier list follows a later one.
         let sizes = lock(&self.sizes);
+        let mut health = self.check_directories();
         // Before and after the list: a volume may be made anew or removed meanwhile.
         let mut removed = BTreeSet::from_iter(self.runtime.volume_tombstones());
-        let mut all = self.runtime.volumes().map_err(std::io::Error::other)?;
+        let listed = match std::fs::read_dir(self.runtime.volumes_dir())
+            .and_then(|mut entries| entries.next().transpose())
+            .map_err(DirectoryFault::from)
+        {
+            Err(fault @ (DirectoryFault::Failing(_) | DirectoryFault::Gone)) => {
+                health.unreadable = Some(fault.to_string());
+                Ok(Vec::new())
+            }
+            _ => self.runtime.volumes().map_err(std::io::Error::other),
+        };
+        let is_readable = health.unreadable.is_none();
+        *lock(&self.health) = health;
+        let mut all = listed?;
+        // Managers of earlier releases go by this list alone.
+        let failed: Vec<String> = lock(&self.slots)
+            .values()
+            .filter(|slot| slot.status().failure.is_some())
+            .map(|slot| slot.name.clone())
+            .collect();
+        all.retain(|volume| !failed.contains(&volume.name));
         removed.extend(self.runtime.volume_tombstones());
         // A long list is cut, and the cluster's volumes must not seem to be missing.
         all.sort_by_key(|volume| volume.mark.is_none());
@@ -66,7 +90,8 @@ impl Node {
             kept: volume.kept,
         };
         let local = all.into_iter().filter(|volume| !volume.anonymous).map(shown).collect();
-        let free_bytes = copy::free_bytes(self.runtime.volumes_dir())?;
+        let free_bytes =
+            if is_readable { copy::free_bytes(self.runtime.volumes_dir())? } else { 0 };
         self.report.send_modify(|report| {
             let (replicas, removed) = (self.replicas(), removed.into_iter().collect());
             *report = Some(NodeVolumes { free_bytes, local, replicas, removed });
@@ -89,8 +114,13 @@ impl Node {
             (_, volume) => volume.is_some_and(|volume| volume.phase == VolumePhase::Sealing),
         };
         status.step = status.step.filter(is_asked_for);
+        let health = lock(&self.health);
         let (generation, state) = match &status.found {
+            Some(found) if found.state.is_copy() && health.unreadable.is_some() => {
+                (found.generation, ReplicaState::Partial)
+            }
             Some(found) => (found.generation, status.step.unwrap_or(found.state)),
+            None if status.failure.is_some() => (volume?.generation, ReplicaState::Open),
             None if status.problem.is_some() => (0, ReplicaState::Partial),
             None => return None,
         };
@@ -100,16 +130,34 @@ impl Node {
             false => self.runtime.check_volume_of_tasks(&slot.name),
         };
         let since = |at: Millis| Millis(now().0.saturating_sub(at.0));
+        let problem = match &status.failure {
+            // The managers start a volume empty only where there is no problem.
+            Some(failure) => health.failing.contains(&slot.id).then(|| failure.clone()),
+            None => in_the_way.err().map(|error| error.to_string()).or(status.problem.clone()),
+        };
+        let remarks: Vec<&str> = health
+            .nested
+            .get(&slot.id)
+            .into_iter()
+            .chain(&status.remark)
+            .map(String::as_str)
+            .collect();
+        let guarded =
+            volume.filter(|volume| volume.loss_guard != LossGuard::Off && state.is_open());
+        let enforced_loss = guarded
+            .map(|volume| volume.policy().max_loss)
+            .filter(|limit| self.runtime.pauses_writers_by(&slot.name, Millis(now().0 + limit.0)));
         Some(ReplicaReport {
+            enforced_loss,
             copy_of: status.found.as_ref().and_then(|found| found.copy_of),
             copy_age: status.copied_at.map(since),
             home_silence: status.home_heard_at.map(since),
             pause: status.round.map(|round| round.pause),
             round_bytes: status.round.map_or(0, |round| round.bytes),
-            problem: in_the_way.err().map(|error| error.to_string()).or(status.problem.clone()),
-            remark: status.remark.clone(),
+            problem: problem.or_else(|| health.unreadable.clone()),
+            remark: (!remarks.is_empty()).then(|| remarks.join("; ")),
             outcome: status.outcome.clone(),
-            failure: status.failure.clone().filter(|_| status.read_failed_at.is_some()),
+            failure: status.failure.clone(),
             scrub: state.is_copy().then(|| Scrub {
                 verified_age: status.verified_at.map(since),
                 damaged_blocks: status.damaged_blocks,

@@ -1,15 +1,64 @@
 //! The last sync before the daemon stops.
+//!
+//! Tasks outlive the daemon, but nothing replicates their writes meanwhile. So tasks with
+//! replicated volumes are paused first. The next daemon resumes them; if none comes, their lease
+//! expires and the standby takes over with every write.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use base::Millis;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+use types::limits::SUSPICION_PERIOD;
 
-use crate::{Node, lock};
+use crate::slot::Slot;
+use crate::{Node, lock, now};
+
+/// Shims of earlier releases cannot pause their container, and never report that they have.
+const PAUSE_LIMIT: Duration = Duration::from_secs(1);
+/// Well within the 90 s that systemd gives a service to stop.
+const SYNC_LIMIT: Duration = Duration::from_secs(30);
+const POLL_PERIOD: Duration = Duration::from_millis(10);
 
 pub(crate) async fn sync_before_stop(
     node: Arc<Node>,
     mut requests: mpsc::Receiver<oneshot::Sender<()>>,
 ) {
     let Some(_done) = requests.recv().await else { return };
-    lock(&node.slots).values().for_each(|slot| slot.sync_now.send_replace(()));
+    let mut slots: Vec<Arc<Slot>> = lock(&node.slots).values().cloned().collect();
+    slots.retain(|slot| node.can_sync(slot));
+    for slot in &slots {
+        node.runtime.hold_writers(&slot.name).await;
+    }
+    wait(PAUSE_LIMIT, || slots.iter().all(|slot| node.runtime.are_writers_held(&slot.name))).await;
+    // A sync that began in the same millisecond may have come before the pause.
+    let paused_at = now();
+    sleep(Duration::from_millis(2)).await;
+    slots.iter().for_each(|slot| slot.sync_now.send_replace(()));
+    let is_synced = |slot: &Slot| slot.status().copied_at.is_some_and(|at| at > paused_at);
+    wait(SYNC_LIMIT, || slots.iter().all(|slot| is_synced(slot) || !node.can_sync(slot))).await;
+    for slot in slots.iter().filter(|slot| !is_synced(slot)) {
+        tracing::warn!(volume = slot.name, "stopping without a last sync to the standby");
+    }
+}
+
+async fn wait(limit: Duration, is_done: impl Fn() -> bool) {
+    let deadline = Instant::now() + limit;
+    while !is_done() && Instant::now() < deadline {
+        sleep(POLL_PERIOD).await;
+    }
+}
+
+impl Node {
+    /// `true` if this node is the volume's primary, and its standby has a copy and is answering.
+    fn can_sync(&self, slot: &Slot) -> bool {
+        let is_primary = slot.orders.borrow().as_ref().is_some_and(|order| {
+            let volume = &order.volume;
+            volume.home == Some(self.id) && volume.is_leased() && volume.holder_is_whole
+        });
+        let answered = self.answers.borrow().get(&slot.id).map(|answer| answer.asked);
+        let is_recent = |at: Millis| now().0 < at.0 + SUSPICION_PERIOD.0;
+        is_primary && answered.is_some_and(is_recent) && slot.status().failure.is_none()
+    }
 }

@@ -18,6 +18,7 @@ use ports::runtime::{ContainerConfig, RuntimeError};
 use shim::files;
 use shim::launch::{Launch, Lease, More};
 use shim::oci::Config;
+use types::last_copy::Permit;
 use types::{ContainerSpec, VolumeOptions};
 
 use crate::cdi::Devices;
@@ -52,7 +53,9 @@ pub(crate) fn create(inner: &Arc<Inner>, config: &ContainerConfig) -> Result<(),
     let own_volumes = record.own_volumes.clone();
     let written = build_and_write(inner, &config, &image, &program, &record, wanted);
     if written.is_err() {
-        own_volumes.iter().for_each(|name| drop(inner.volumes.remove(name)));
+        own_volumes
+            .iter()
+            .for_each(|name| drop(inner.volumes.remove(name, Permit::named_by_user())));
     }
     written?;
     inner.add(record);

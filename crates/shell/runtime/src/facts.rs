@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use shim::files;
 use shim::oci::{Config, Mount};
 use shim::proto::{HealthReport, Request};
+use types::last_copy::Permit;
 
 use crate::cdi::Devices;
 use crate::container::Container;
@@ -221,9 +222,9 @@ impl ContainerRuntime {
     }
 
     /// The caller has seen to it that no container has it.
-    pub async fn remove_volume(&self, name: &str) -> Result<(), RuntimeError> {
+    pub async fn remove_volume(&self, name: &str, permit: Permit) -> Result<(), RuntimeError> {
         let (inner, name) = (Arc::clone(&self.inner), name.to_owned());
-        blocking("remove a volume", move || inner.volumes.remove(&name)).await
+        blocking("remove a volume", move || inner.volumes.remove(&name, permit)).await
     }
 
     #[must_use]

@@ -80,8 +80,9 @@ pub use crate::standalone::StandaloneConfig;
 pub use crate::streams::{Reader, StreamEvent, Writer};
 pub use crate::transfer::{ImageOffer, OfferedLayer};
 pub use crate::usage::{DiskUsage, InterfaceUsage, Usage};
-pub use crate::volume::{Volume, VolumeMark, VolumeWriters};
+pub use crate::volume::{DirectoryFault, Volume, VolumeMark, VolumeWriters};
 pub use shim::proto::{Attach, HealthReport};
+use types::last_copy::Permit;
 
 use crate::binary::ShimBinary;
 use crate::container::{Container, Phase};
@@ -411,7 +412,7 @@ impl Inner {
     /// unmounted when no container uses them any more.
     fn release_volumes(&self, record: &ContainerRecord) {
         for name in &record.own_volumes {
-            if let Err(error) = self.volumes.remove(name) {
+            if let Err(error) = self.volumes.remove(name, Permit::named_by_user()) {
                 tracing::warn!(volume = %name, %error, "a container's own volume stays");
             }
         }

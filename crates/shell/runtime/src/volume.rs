@@ -6,7 +6,9 @@
 //! creation that did not finish. One that a container has is never removed.
 
 mod exchange;
+mod identity;
 mod lease;
+mod nested;
 mod tombstones;
 mod writers;
 
@@ -22,7 +24,10 @@ use serde::{Deserialize, Serialize};
 use shim::executor::propagation;
 use shim::files;
 use types::Labels;
+use types::last_copy::Permit;
 
+pub use self::identity::DirectoryFault;
+use self::identity::DirectoryIdentity;
 pub(crate) use self::lease::LeaseState;
 pub use self::writers::VolumeWriters;
 use crate::events::{Events, RuntimeEvent};
@@ -49,6 +54,9 @@ pub struct Volume {
     /// The reason why its data was put aside under this name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<String>,
+    /// Recorded together with the mark.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) directory: Option<DirectoryIdentity>,
 }
 
 /// Names the volume of the cluster whose data this is.
@@ -194,7 +202,7 @@ impl VolumeStore {
     }
 
     /// Removes a volume with all that it holds. The caller has seen to it that nobody has it.
-    pub(crate) fn remove(&self, name: &str) -> Result<(), RuntimeError> {
+    pub(crate) fn remove(&self, name: &str, _: Permit) -> Result<(), RuntimeError> {
         self.unmount(name);
         let turn = self.turn();
         let dir = self.dir.join(name);
@@ -316,7 +324,7 @@ mod tests {
         assert_eq!(store.list().unwrap(), [made]);
         fs::create_dir(dir.path().join("volumes/half")).unwrap();
         assert_eq!(store.list().unwrap().len(), 1, "what has no record is none");
-        store.remove("data").unwrap();
+        store.remove("data", Permit::named_by_user()).unwrap();
         assert!(store.list().unwrap().is_empty() && !store.path("data").exists());
         assert_eq!(store.find("../../etc").unwrap(), None);
     }

@@ -34,6 +34,7 @@ impl Turn {
     ) -> Result<(), Fault> {
         let mut spec = checked(&self.view, spec)?;
         let known = self.view.service(id);
+        known.map_or(Ok(()), |known| self.view.check_scaling(known, &spec))?;
         if let Some(known) = known.filter(|_| spec.task.container.registry_auth.0.is_empty()) {
             // It is never shown, so nobody can send it back.
             spec.task.container.registry_auth.clone_from(&known.spec.task.container.registry_auth);

@@ -12,7 +12,7 @@ use base::Timestamp;
 use shim::files;
 use types::VolumePolicy;
 
-use super::{CONTENT, FORMAT, RECORD, Volume, VolumeMark};
+use super::{CONTENT, DirectoryIdentity, FORMAT, RECORD, Volume, VolumeMark};
 use crate::events::RuntimeEvent;
 use crate::{ContainerRuntime, now_ms};
 
@@ -20,6 +20,7 @@ impl Volume {
     /// Without the labels that would have it copied or backed up.
     pub(super) fn into_kept(mut self, name: &str, reason: &str) -> Self {
         self.labels.retain(|label, _| !VolumePolicy::reads(label));
+        self.directory = None;
         Self { name: name.into(), mark: None, kept: Some(reason.into()), anonymous: false, ..self }
     }
 }
@@ -40,12 +41,32 @@ impl ContainerRuntime {
         self.inner.volumes.changed.subscribe()
     }
 
+    /// Records that the volume, with the directory that it has now, is the cluster's.
     pub fn mark_volume(&self, name: &str, mark: VolumeMark) -> io::Result<()> {
+        self.write_mark(name, mark, |volume| volume.created_at_ms)
+    }
+
+    /// The same for a directory that does not continue the volume's data. With a new creation time,
+    /// a standby retains its copy instead of syncing over it.
+    pub fn mark_volume_anew(&self, name: &str, mark: VolumeMark) -> io::Result<()> {
+        fs::create_dir_all(self.place(name)?.join(CONTENT))?;
+        self.write_mark(name, mark, |volume| now_ms().max(volume.created_at_ms + 1))
+    }
+
+    fn write_mark(
+        &self,
+        name: &str,
+        mark: VolumeMark,
+        created_at_ms: impl Fn(&Volume) -> u64,
+    ) -> io::Result<()> {
         let _turn = self.inner.volumes.turn();
-        let volume = self.volume(name).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
-        let path = self.volumes_dir().join(name).join(RECORD);
+        let mut volume =
+            self.volume(name).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
+        let place = self.place(name)?;
         self.remove_volume_tombstone(&mark.id)?;
-        files::write_record(&path, &Volume { mark: Some(mark), kept: None, ..volume })
+        volume.created_at_ms = created_at_ms(&volume);
+        volume.directory = Some(DirectoryIdentity::of(&place)?);
+        files::write_record(&place.join(RECORD), &Volume { mark: Some(mark), kept: None, ..volume })
     }
 
     /// Renames a volume to `NAME.kept-TIME`, and returns that name; `None` if there is no volume.
@@ -76,7 +97,9 @@ impl ContainerRuntime {
         reason: &str,
     ) -> io::Result<Option<String>> {
         let _turn = self.inner.volumes.turn();
-        let (place, volume) = (self.place(&volume.name)?, Volume { format: FORMAT, ..volume });
+        let place = self.place(&volume.name)?;
+        let directory = Some(DirectoryIdentity::of(staged)?);
+        let volume = Volume { format: FORMAT, directory, ..volume };
         // First what a full disk can refuse.
         files::write_record(&staged.join(RECORD), &volume)?;
         let kept = self.put_aside(&volume.name, reason)?;
@@ -90,7 +113,7 @@ impl ContainerRuntime {
     }
 
     fn put(&self, staged: &Path, volume: Volume) -> io::Result<()> {
-        let volume = Volume { format: FORMAT, ..volume };
+        let volume = Volume { format: FORMAT, directory: None, ..volume };
         files::write_record(&staged.join(RECORD), &volume)?;
         self.rename_to(staged, &volume.name)
     }
@@ -101,9 +124,12 @@ impl ContainerRuntime {
             return Ok(None);
         }
         self.check_volume_idle(name)?;
-        self.inner.volumes.unmount(name);
         // Somebody may have put files there by hand.
         let volume = self.volume(name).map_err(io::Error::other)?.unwrap_or_default();
+        // A disk that a user mounted there has the data, and moves along with the rename.
+        if !volume.options.is_empty() {
+            self.inner.volumes.unmount(name);
+        }
         let kept = self.kept_name(name);
         self.rename_to(&place, &kept)?;
         self.inner.events.tell(|| RuntimeEvent::VolumeRemoved(name.to_owned()));
@@ -123,7 +149,7 @@ impl ContainerRuntime {
         Ok(())
     }
 
-    fn place(&self, name: &str) -> io::Result<PathBuf> {
+    pub(super) fn place(&self, name: &str) -> io::Result<PathBuf> {
         types::check_volume_name("name", name).map_err(|fault| io::Error::other(fault.message))?;
         Ok(self.volumes_dir().join(name))
     }

@@ -378,7 +378,7 @@ async fn volumes_with_options() {
         let config = with(shell(name, script), |c| c.spec.mounts = vec![wanted]);
         assert_eq!(host.run(&config).await.1, expected);
         host.runtime.remove(name).await.unwrap();
-        host.runtime.remove_volume(name).await.unwrap();
+        host.runtime.remove_volume(name, types::last_copy::Permit::named_by_user()).await.unwrap();
     }
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
     assert!(!mounts.contains(host.dir.path().to_str().unwrap()), "it is mounted no more");

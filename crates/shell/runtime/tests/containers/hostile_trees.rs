@@ -72,7 +72,7 @@ async fn deep_trees() {
     }
     host.stop("a", 0).await;
     runtime.remove("a").await.unwrap();
-    runtime.remove_volume("data").await.unwrap();
+    runtime.remove_volume("data", types::last_copy::Permit::named_by_user()).await.unwrap();
     assert!(!upper.exists() && !runtime.volume_path("data").exists());
     trash_is_emptied(&host).await;
 }

@@ -13,6 +13,7 @@ use membership::Node;
 use runtime::Volume;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use types::last_copy::{self, Deletion, Permit};
 use types::{ErrorCode, Fault, Labels, VolumePolicy};
 
 use super::{about, fault};
@@ -119,7 +120,10 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
             format!("remove {name}: volume is in use - [{}]", types::container_id_of(&container));
         return Err(Fault::new(ErrorCode::Conflict, message));
     }
-    node.runtime.remove_volume(name).await.map_err(|error| fault(&error))?;
+    node.runtime
+        .remove_volume(name, Permit::named_by_user())
+        .await
+        .map_err(|error| fault(&error))?;
     Ok(engine::no_content())
 }
 
@@ -130,14 +134,21 @@ pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
     let all = filters.flag("all")?.unwrap_or(false) || request.version() < (1, 42);
     let (mut removed, mut bytes) = (Vec::new(), 0);
     for volume in node.runtime.volumes().map_err(|error| fault(&error))? {
-        // Kept data never has a container, and is the last of its kind: it goes by its name only.
+        // Until the membership has started, any volume of the cluster may belong to a service.
+        let is_unknown = node.facts_now().is_none_or(|facts| !facts.error.is_empty());
+        let is_followed =
+            node.is_volume_followed(&volume.name) || is_unknown && volume.mark.is_some();
+        let deletion = Deletion::Prune { is_followed, is_retained: volume.kept.is_some() };
+        let Ok(permit) = last_copy::check(deletion) else { continue };
         let wanted = (all || volume.anonymous)
-            && volume.kept.is_none()
             && filters.labels("label", &volume.labels)
             && (filters.values("label!").is_empty() || !filters.labels("label!", &volume.labels));
         if wanted && !node.runtime.is_volume_used(&volume.name) {
             let size = node.runtime.volume_size(&volume.name).await;
-            node.runtime.remove_volume(&volume.name).await.map_err(|error| fault(&error))?;
+            node.runtime
+                .remove_volume(&volume.name, permit)
+                .await
+                .map_err(|error| fault(&error))?;
             removed.push(volume.name);
             bytes += size;
         }

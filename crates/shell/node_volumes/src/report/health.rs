@@ -1,0 +1,127 @@
+//! Checks the directories of the volumes whose primary this node is, before each report.
+//!
+//! A volume with a failure counts as missing: its tasks are stopped, nothing is synced from it, and
+//! it fails over unless the directory comes back first.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use base::Millis;
+use runtime::DirectoryFault;
+use types::{ReplicaState, Volume, VolumeId, VolumePhase};
+
+use crate::slot::Slot;
+use crate::{Node, lock, now};
+
+/// How long a failed read counts. Nothing is read while it does, so it has to expire.
+const READ_FAILURE_LASTS: Millis = Millis::from_secs(60);
+
+/// The outcome of the last check, beyond each slot's `failure`.
+#[derive(Default)]
+pub(crate) struct Health {
+    /// Volumes whose disk returns errors, so that not even an empty start is possible here.
+    pub(super) failing: BTreeSet<VolumeId>,
+    /// Warnings about volumes that have another volume mounted inside them.
+    pub(super) nested: BTreeMap<VolumeId, String>,
+    /// The error that the directory of all volumes returns.
+    pub(super) unreadable: Option<String>,
+}
+
+impl Node {
+    /// Renews each slot's `failure`. Blocks.
+    pub(super) fn check_directories(&self) -> Health {
+        let slots: Vec<Arc<Slot>> = lock(&self.slots).values().cloned().collect();
+        let mut health = Health::default();
+        let mut failures = BTreeMap::new();
+        for slot in &slots {
+            if let Some(fault) = self.find_fault(slot) {
+                health
+                    .failing
+                    .extend(matches!(fault, DirectoryFault::Failing(_)).then_some(slot.id));
+                failures.insert(slot.id, (&slot.name, fault.to_string()));
+            }
+            health.nested.extend(self.nested_volume(slot, &slots).map(|words| (slot.id, words)));
+        }
+        for slot in &slots {
+            // The group has to fail over to one moment, so its other volumes stop syncing too.
+            let of_group = || {
+                let order = slot.orders.borrow();
+                let order = order.as_ref().filter(|order| self.is_replicating(&order.volume))?;
+                let (name, failure) = order.group.iter().find_map(|id| failures.get(id))?;
+                let other = slots.iter().find(|other| other.name == **name)?;
+                let is_protected = record(other).is_some_and(|one| self.is_replicating(&one));
+                is_protected.then(|| format!("its task also needs {name}, and {failure}"))
+            };
+            let failure = failures.get(&slot.id).map(|(_, words)| words.clone()).or_else(of_group);
+            let before = std::mem::replace(&mut slot.status().failure, failure.clone());
+            if let Some(failure) = failure.filter(|_| before.is_none()) {
+                tracing::error!(volume = slot.name, failure, "volume's data is missing");
+            }
+        }
+        health
+    }
+
+    fn is_replicating(&self, volume: &Volume) -> bool {
+        volume.home == Some(self.id) && volume.is_leased() && volume.holder_is_whole
+    }
+
+    fn find_fault(&self, slot: &Slot) -> Option<DirectoryFault> {
+        let volume = record(slot);
+        let has_directory =
+            slot.status().found.as_ref().is_some_and(|found| found.state == ReplicaState::Open);
+        let is_primary = volume.as_ref().is_some_and(|volume| volume.home == Some(self.id));
+        let is_changing = volume.as_ref().is_some_and(|volume| {
+            is_primary && matches!(volume.phase, VolumePhase::Opening | VolumePhase::Replacing)
+        });
+        // A former primary is checked too, because a failed move or failover may come back to it.
+        if is_changing || !is_primary && !has_directory {
+            return None;
+        }
+        let mut checked = self.runtime.check_volume_directory(&slot.name).map(drop);
+        if checked.is_ok() && volume.as_ref().is_some_and(Volume::expects_data) {
+            checked = self.runtime.check_volume_writable(&slot.name);
+        }
+        // One bad sector is no reason to stop a task that has nowhere else to go.
+        let read_failed_at = slot.status().read_failed_at;
+        if read_failed_at.is_some_and(|at| now().0 < at.0 + READ_FAILURE_LASTS.0)
+            && volume.is_some_and(|volume| self.is_replicating(&volume))
+        {
+            return Some(DirectoryFault::Failing(std::io::Error::other("a file cannot be read")));
+        }
+        checked.err().filter(|fault| self.is_failure(slot, fault))
+    }
+
+    /// `true` if the fault means that data is missing. An unprotected volume may be removed or
+    /// replaced by hand, as with Docker.
+    pub(crate) fn is_failure(&self, slot: &Slot, fault: &DirectoryFault) -> bool {
+        let expects_data = record(slot).is_none_or(|volume| volume.expects_data());
+        match fault {
+            DirectoryFault::Unmounted | DirectoryFault::Failing(_) => true,
+            DirectoryFault::Replaced => expects_data,
+            DirectoryFault::Gone => {
+                expects_data && !self.runtime.volume_tombstones().contains(&slot.id)
+            }
+            DirectoryFault::Unknown(_) => false,
+        }
+    }
+
+    fn nested_volume(&self, slot: &Slot, all: &[Arc<Slot>]) -> Option<String> {
+        let is_protected =
+            |slot: &Slot| record(slot).is_some_and(|volume| volume.policy().protection().is_some());
+        if !is_protected(slot) {
+            return None;
+        }
+        let is_bare = |name: &String| !all.iter().any(|one| one.name == *name && is_protected(one));
+        let inside = self.runtime.volumes_inside(&slot.name);
+        let (_, target) = inside.into_iter().find(|(name, _)| is_bare(name))?;
+        Some(format!(
+            "files in {0} are not protected, because another volume is mounted there, such as a \
+             VOLUME of the image: mount this volume at {0}",
+            target.display()
+        ))
+    }
+}
+
+fn record(slot: &Slot) -> Option<Volume> {
+    slot.orders.borrow().as_ref().map(|order| order.volume.clone())
+}

@@ -1,0 +1,199 @@
+//! Tells a volume's own directory from whatever else is at its path.
+//!
+//! When a disk that belongs on `_data` is not mounted, the path still leads to a directory: the
+//! empty mount point. The volume's record therefore names the directory that it was made for.
+//! All calls block.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use nix::errno::Errno;
+use nix::fcntl::OFlag;
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, statfs};
+use serde::{Deserialize, Serialize};
+use shim::files;
+
+use super::{CONTENT, RECORD, Volume, is_mounted};
+use crate::ContainerRuntime;
+
+/// Identifies a volume's directory across reboots and renames.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DirectoryIdentity {
+    content: Inode,
+    /// The directory that holds the record. If that has changed too, the whole data directory was
+    /// copied, for example to a larger disk.
+    parent: Inode,
+    is_mount: bool,
+}
+
+/// Has only the values that its file system keeps stable. Device numbers never are.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Inode {
+    file_system_type: u64,
+    file_system_id: u64,
+    number: u64,
+    born_ns: u64,
+}
+
+/// Why a volume's directory cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum DirectoryFault {
+    #[error("its directory is gone")]
+    Gone,
+    #[error("the disk that belongs on its directory is not mounted")]
+    Unmounted,
+    #[error("another directory has taken the place of its own")]
+    Replaced,
+    #[error("its disk fails: {0}")]
+    Failing(io::Error),
+    /// The check could not be made, for example because the daemon is out of file descriptors.
+    #[error("its directory cannot be checked: {0}")]
+    Unknown(io::Error),
+}
+
+impl From<io::Error> for DirectoryFault {
+    fn from(error: io::Error) -> Self {
+        use Errno::{
+            EBADMSG, EIO, ENODEV, ENOENT, ENOTCONN, ENOTDIR, ENXIO, EROFS, ESTALE, EUCLEAN,
+        };
+        match error.raw_os_error().map(Errno::from_raw) {
+            Some(ENOENT | ENOTDIR) => Self::Gone,
+            Some(EIO | EROFS | EUCLEAN | EBADMSG | ENODEV | ENXIO | ENOTCONN | ESTALE) => {
+                Self::Failing(error)
+            }
+            _ => Self::Unknown(error),
+        }
+    }
+}
+
+impl Inode {
+    fn of(path: &Path) -> io::Result<Self> {
+        let kind = statfs(path)?.filesystem_type();
+        let mut inode = Self { file_system_type: kind.0.cast_unsigned(), ..Self::default() };
+        // XFS derives its ID from the device number.
+        if [EXT4_SUPER_MAGIC, BTRFS_SUPER_MAGIC].contains(&kind) {
+            inode.file_system_id = nix::sys::statvfs::statvfs(path)?.filesystem_id();
+        }
+        if [EXT4_SUPER_MAGIC, BTRFS_SUPER_MAGIC, XFS_SUPER_MAGIC].contains(&kind)
+            || inode.file_system_type == ZFS_SUPER_MAGIC
+        {
+            let metadata = fs::metadata(path)?;
+            let born = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+            inode.number = metadata.ino();
+            inode.born_ns = born.map_or(0, |born| born.as_nanos() as u64);
+        }
+        Ok(inode)
+    }
+
+    /// A newer kernel may report a birth time where an older one had none.
+    fn is(self, other: Self) -> bool {
+        match self.born_ns.min(other.born_ns) {
+            0 => Self { born_ns: 0, ..self } == Self { born_ns: 0, ..other },
+            _ => self == other,
+        }
+    }
+}
+
+impl DirectoryIdentity {
+    /// Reads the identity of the volume in `dir`.
+    pub(super) fn of(dir: &Path) -> io::Result<Self> {
+        let content = dir.join(CONTENT);
+        Ok(Self {
+            content: Inode::of(&content)?,
+            parent: Inode::of(dir)?,
+            is_mount: is_mounted(&content),
+        })
+    }
+
+    /// `Ok(false)` if the directory in `dir` is a copy that may be recorded in place of this one.
+    fn check(&self, dir: &Path) -> Result<bool, DirectoryFault> {
+        let content = dir.join(CONTENT);
+        if Inode::of(&content)?.is(self.content) {
+            return Ok(true);
+        }
+        let was_copied = !Inode::of(dir)?.is(self.parent);
+        let is_empty = fs::read_dir(&content)?.next().is_none();
+        if self.is_mount && !is_mounted(&content) && (is_empty || !was_copied) {
+            return Err(DirectoryFault::Unmounted);
+        }
+        if was_copied { Ok(false) } else { Err(DirectoryFault::Replaced) }
+    }
+}
+
+impl ContainerRuntime {
+    /// Checks that a volume has the directory that its record names. `Ok(false)` means that the
+    /// directory is fine but not recorded yet, which [`Self::mark_volume`] does.
+    pub fn check_volume_directory(&self, name: &str) -> Result<bool, DirectoryFault> {
+        let dir = self.place(name)?;
+        let volume: Volume = files::read_record(&dir.join(RECORD))?.ok_or(DirectoryFault::Gone)?;
+        if !volume.options.is_empty() {
+            return Ok(true);
+        }
+        // A file system that has shut down still answers `stat` from memory.
+        fs::read_dir(dir.join(CONTENT))?.next().transpose()?;
+        volume.directory.map_or(Ok(false), |recorded| recorded.check(&dir))
+    }
+
+    /// Checks that a volume's disk accepts writes, with a file that never has a name. A full disk
+    /// passes, because a failover would not help.
+    pub fn check_volume_writable(&self, name: &str) -> Result<(), DirectoryFault> {
+        let mut options = File::options();
+        options.write(true).mode(0o600).custom_flags(OFlag::O_TMPFILE.bits());
+        match options.open(self.volume_path(name)).map_err(DirectoryFault::from) {
+            Err(fault @ DirectoryFault::Failing(_)) => Err(fault),
+            _ => Ok(()),
+        }
+    }
+
+    /// `true` if somebody has mounted a file system on the volume's directory.
+    #[must_use]
+    pub fn has_own_disk(&self, name: &str) -> bool {
+        is_mounted(&self.volume_path(name))
+    }
+}
+
+const ZFS_SUPER_MAGIC: u64 = 0x2fc1_2fc1;
+
+#[cfg(test)]
+mod tests {
+    use nix::mount::{MntFlags, MsFlags, mount, umount2};
+
+    use super::*;
+
+    fn volume(root: &Path, name: &str) -> std::path::PathBuf {
+        fs::create_dir_all(root.join(name).join(CONTENT)).unwrap();
+        fs::write(root.join(name).join(CONTENT).join("file"), "x").unwrap();
+        root.join(name)
+    }
+
+    #[test]
+    fn a_renamed_or_copied_volume_passes_and_a_replaced_directory_does_not() {
+        let root = tempfile::tempdir().unwrap();
+        let identity = DirectoryIdentity::of(&volume(root.path(), "data")).unwrap();
+        if identity.content.number == 0 {
+            return testkit::skip("the temporary directory has no stable inode numbers");
+        }
+        let renamed = root.path().join("renamed");
+        fs::rename(root.path().join("data"), &renamed).unwrap();
+        assert!(identity.check(&renamed).unwrap());
+        assert!(!identity.check(&volume(root.path(), "copied")).unwrap());
+        fs::rename(renamed.join(CONTENT), root.path().join("away")).unwrap();
+        assert!(matches!(identity.check(&renamed), Err(DirectoryFault::Gone)));
+        volume(root.path(), "renamed");
+        assert!(matches!(identity.check(&renamed), Err(DirectoryFault::Replaced)));
+    }
+
+    #[test]
+    fn an_empty_mount_point_is_not_the_volume() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = volume(root.path(), "data");
+        let none = None::<&str>;
+        mount(none, &dir.join(CONTENT), Some("tmpfs"), MsFlags::empty(), none).unwrap();
+        let identity = DirectoryIdentity::of(&dir);
+        umount2(&dir.join(CONTENT), MntFlags::MNT_DETACH).unwrap();
+        assert!(matches!(identity.unwrap().check(&dir), Err(DirectoryFault::Unmounted)));
+    }
+}

@@ -1,0 +1,39 @@
+//! Finds volumes that a container mounts inside another volume.
+//!
+//! Files below the inner mount are not part of the outer volume, so they are neither replicated nor
+//! backed up with it. The usual cause is a `VOLUME` instruction in the image.
+
+use std::path::PathBuf;
+
+use shim::files;
+use shim::launch::Launch;
+
+use crate::ContainerRuntime;
+
+impl ContainerRuntime {
+    /// The names and mount points of the volumes that running containers have inside this one.
+    /// Blocks.
+    #[must_use]
+    pub fn volumes_inside(&self, name: &str) -> Vec<(String, PathBuf)> {
+        let own = self.volume_path(name);
+        let mut found = Vec::new();
+        for container in self.with_volume(name) {
+            let record = &container.record;
+            if !container.phase().is_alive() || record.volumes.len() + record.own_volumes.len() < 2
+            {
+                continue;
+            }
+            let launch = files::read_record::<Launch>(&container.dir.join(files::LAUNCH));
+            let mounts = launch.ok().flatten().map(|one| one.more.volumes).unwrap_or_default();
+            for outer in mounts.iter().filter(|mount| mount.path == own) {
+                let inner = mounts
+                    .iter()
+                    .filter(|mount| mount.path != own && mount.target.starts_with(&outer.target));
+                found.extend(inner.filter_map(|mount| {
+                    Some((self.inner.volumes.name_of(&mount.path)?, mount.target.clone()))
+                }));
+            }
+        }
+        found
+    }
+}
