@@ -51,7 +51,11 @@ async fn facts(node: &Node) -> Result<Facts, Unavailable> {
     });
     let manager = match node.standing_now() {
         Standing::Manager(cluster) => Some(of_manager(*cluster).await?),
-        Standing::None | Standing::Worker | Standing::Starting | Standing::Locked => None,
+        Standing::None
+        | Standing::Worker
+        | Standing::Starting
+        | Standing::Failed(_)
+        | Standing::Locked => None,
     };
     let build = BuildFacts { version: crate::BUILD.version, commit: crate::BUILD.commit };
     Ok(Facts { build, member, manager, encryption: encryption(node).await })

@@ -5,6 +5,7 @@
 //! Invariant: the observed state never goes back, and one call asks for exactly one thing.
 //! Ask again: after every operation, observation or changed assignment.
 
+pub mod directory;
 pub mod keep;
 pub mod word;
 

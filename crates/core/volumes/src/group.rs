@@ -223,5 +223,6 @@ impl Group {
 /// `true` if the cluster has no leader without this node. When such a standby goes down, nobody is
 /// left to renew the primary's lease.
 pub(crate) fn is_indispensable(view: &Snapshot, node: &Node) -> bool {
-    node.manager.is_some() && view.nodes().filter(|one| one.manager.is_some()).nth(2).is_none()
+    let mut managers = view.nodes().filter(|one| one.role == NodeRole::Manager);
+    node.role == NodeRole::Manager && managers.nth(2).is_none()
 }

@@ -88,7 +88,8 @@ impl Batch {
 }
 
 impl TaskDb {
-    /// Opens the database, making it when it is not there.
+    /// Opens the database, making it when it is not there or is damaged. The managers then send
+    /// the tasks again.
     ///
     /// # Errors
     /// When the file cannot be opened or another daemon has it.
@@ -97,7 +98,7 @@ impl TaskDb {
             path: path.to_owned(),
             source: Box::new(source),
         };
-        let db = Database::create(path).map_err(|error| failed(error.into()))?;
+        let db = localdb::open(path).map_err(failed)?;
         Self::prepare(db, path)
     }
 

@@ -246,7 +246,7 @@ impl TestManager {
         let root = RootCa::from_pem(&plan.cluster.ca_certificate, &plan.cluster.ca_key).unwrap();
         let tls = issue(&root, plan.node.0, plan.cluster.id.0, pki::Role::Manager, wall_now());
         let dir = SwarmDir::new(folder.path());
-        dir.clear().unwrap();
+        dir.abandon().unwrap();
         std::fs::create_dir(dir.certificates()).unwrap();
         let address = free_address();
         let part = ManagerPart::start(Parts {

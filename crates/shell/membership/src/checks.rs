@@ -5,9 +5,11 @@
 
 use std::net::Ipv6Addr;
 
+use types::last_copy::{self, Deletion, LastCopy, Permit};
 use types::{ErrorCode, Fault};
 
 use super::{Active, Member};
+use crate::settings::SwarmDir;
 use crate::{address, udp_ports};
 
 pub(super) const NO_MEMBER: &str = "This node is not part of a swarm";
@@ -50,6 +52,43 @@ pub(super) fn check_leave(member: &Member, force: bool) -> Result<(), Fault> {
         "You are attempting to leave the swarm on a node that is participating as a manager. {rest}"
     );
     Err(Fault::new(ErrorCode::FailedPrecondition, message))
+}
+
+/// A manager that cannot start still has its log, which may be the cluster's only one.
+pub(super) fn check_log(dir: &SwarmDir, is_forced: bool) -> Result<Permit, Fault> {
+    let deletion = match dir.has_log() {
+        true => Deletion::RaftLog { is_forced, is_replaced: false },
+        false => Deletion::NamedByUser,
+    };
+    last_copy::check(deletion).map_err(|why| {
+        let message = format!(
+            "You are attempting to leave the swarm on a node that has a manager's Raft log, and \
+             {why}. Leaving deletes it. Use `--force` to ignore this message."
+        );
+        Fault::new(ErrorCode::FailedPrecondition, message)
+            .hint("`shoal info` shows why the manager is not running")
+    })
+}
+
+/// The permit for the log of a manager that the leader has removed or given a new identity.
+pub(super) fn replaced_log() -> Result<Permit, LastCopy> {
+    last_copy::check(Deletion::RaftLog { is_forced: false, is_replaced: true })
+}
+
+/// Adds the way out to the error of a manager whose log or snapshot is damaged.
+pub(super) fn explain_failed_start(dir: &SwarmDir, error: &anyhow::Error) -> String {
+    let text = format!("{error:#}");
+    // The store's errors pass through openraft, which keeps only their text.
+    if !dir.has_log() || !text.contains("damaged") || !text.contains(&*dir.raft().to_string_lossy())
+    {
+        return text;
+    }
+    format!(
+        "{text}. If the other managers have a quorum, stop this daemon, move {} out of the way and \
+         start it again to fetch the log from them. Otherwise restore the cluster with `shoal \
+         swarm restore`",
+        dir.raft().display()
+    )
 }
 
 pub(super) fn with_ports(remotes: &[String]) -> Result<Vec<String>, Fault> {

@@ -219,7 +219,7 @@ impl Node {
                     error = format!("{error:#}"),
                     "this node's membership cannot start"
                 );
-                active.error = Some(format!("{error:#}"));
+                active.error = Some(checks::explain_failed_start(&self.dir, &error));
             }
         }
     }
@@ -341,11 +341,12 @@ impl Node {
         let plan = InitPlan::new(&request, self.id_source(), self.clock.now())?;
         let settings = Settings::new(addresses, vec![advertise.to_string()]);
         plan.check_ports().await?;
+        self.dir.begin(self.now()).map_err(|error| internal(&error))?;
         active.begins();
         match self.found(&plan, settings).await {
             Ok(member) => active.member = Some(member),
             Err(error) => {
-                let _ = self.dir.clear();
+                let _ = self.dir.abandon();
                 return Err(internal(&error));
             }
         }
@@ -359,7 +360,6 @@ impl Node {
     }
 
     async fn found(self: &Arc<Self>, plan: &InitPlan, settings: Settings) -> Result<Member> {
-        self.dir.clear()?;
         let stored = plan.certificate(self.clock.now())?;
         self.dir.identity().save(&stored)?;
         let tls = NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?;
@@ -443,6 +443,7 @@ impl Node {
         let (listen, advertise) = (&request.listen_addr, &request.advertise_addr);
         let addresses = address::read(listen, advertise, &request.data_path_addr)?;
         check_joined_ports(&join::udp_ports(&token, &remotes).await?).await?;
+        self.dir.begin(self.now()).map_err(|error| internal(&error))?;
         let key = NodeKey::generate().map_err(|error| internal(&error.into()))?;
         let issued =
             join::issue(&token, &remotes, &key, request.availability, &self.options.hostname)
@@ -457,7 +458,7 @@ impl Node {
         match self.enter(settings, key, issued).await {
             Ok(member) => active.member = Some(member),
             Err(error) => {
-                let _ = self.dir.clear();
+                let _ = self.dir.abandon();
                 return Err(internal(&error));
             }
         }
@@ -472,7 +473,6 @@ impl Node {
         key: NodeKey,
         issued: v1::IssueResponse,
     ) -> Result<Member> {
-        self.dir.clear()?;
         let stored = StoredIdentity { key, chain_pem: issued.certificate, roots_pem: issued.root };
         self.dir.identity().save(&stored)?;
         let tls = NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?;
@@ -494,8 +494,9 @@ impl Node {
         if active.locked && !force {
             return Err(Fault::new(ErrorCode::FailedPrecondition, lock::LEAVES_LOCKED));
         }
+        active.member.as_ref().map_or(Ok(()), |member| check_leave(member, force))?;
+        let permit = checks::check_log(&self.dir, force)?;
         if let Some(member) = &active.member {
-            check_leave(member, force)?;
             member.keeper.abort();
             self.release_guests().await;
             if member.manager.is_some() {
@@ -513,7 +514,7 @@ impl Node {
         self.images.table.send_replace(None);
         let graces = self.stop_graces();
         // The file that makes this node a member goes first.
-        self.dir.clear().map_err(|error| internal(&error))?;
+        self.dir.clear(permit).map_err(|error| internal(&error))?;
         active.show();
         self.remove_tasks(&graces).await;
         Ok(())
@@ -539,7 +540,7 @@ impl Node {
             (pki::Role::Manager, false) => {
                 member.settings.remotes = managers.to_vec();
                 self.dir.save(&member.settings)?;
-                self.dir.clear_raft()?;
+                self.dir.clear_raft(checks::replaced_log()?)?;
                 let part = self.start_manager(&member.settings, &member.tls).await?;
                 member.manager = Some(part);
                 tracing::info!("this node is a manager now");
@@ -548,7 +549,7 @@ impl Node {
                 if let Some(part) = member.manager.take() {
                     part.stop().await;
                 }
-                self.dir.clear_raft()?;
+                self.dir.clear_raft(checks::replaced_log()?)?;
                 // Nobody tells a worker another key.
                 self.dir.keys().lock_with("")?;
                 tracing::info!("this node is a worker now");

@@ -51,7 +51,7 @@ impl Node {
                 let found = found.await;
                 matches!(found, Ok(Ok(network)) if network.name.eq_ignore_ascii_case(name))
             }
-            Standing::None | Standing::Starting | Standing::Locked => false,
+            Standing::None | Standing::Starting | Standing::Failed(_) | Standing::Locked => false,
         }
     }
 

@@ -84,6 +84,7 @@ impl Node {
             );
             return Err(fault.hint("join it, or stop all of its managers first"));
         }
+        self.dir.begin(self.now()).map_err(|error| internal(&error))?;
         active.begins();
         match self
             .begin_restored(Settings::new(addresses, vec![own.clone()]), view, &identity, &tls)
@@ -91,7 +92,7 @@ impl Node {
         {
             Ok(member) => (active.member, active.error) = (Some(member), None),
             Err(error) => {
-                let _ = self.dir.clear();
+                let _ = self.dir.abandon();
                 return Err(internal(&error));
             }
         }
@@ -130,7 +131,6 @@ impl Node {
         identity: &StoredIdentity,
         tls: &Arc<NodeTls>,
     ) -> Result<Member> {
-        self.dir.clear()?;
         self.dir.identity().save(identity)?;
         let unlock_key = manager::api::settings_of(&view)?.unlock_key.clone();
         let raft_id = store::fresh_raft_id(self.id_source().mint().as_u128() as u64);

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use pki::{DiskLock, IdentityFiles};
 use serde::{Deserialize, Serialize};
+use types::last_copy::{self, Deletion, Permit};
 use wiring::ManagerKeys;
 
 use crate::address::{Addresses, PathAddress};
@@ -110,8 +111,33 @@ impl SwarmDir {
         Ok(())
     }
 
-    /// Begins with nothing: what an interrupted join left is removed.
-    pub(crate) fn clear(&self) -> Result<()> {
+    /// `true` if this node has a Raft log, whether or not its manager can start.
+    pub(crate) fn has_log(&self) -> bool {
+        match fs::read_dir(self.raft()) {
+            Ok(mut entries) => entries.next().is_some(),
+            Err(error) => error.kind() != std::io::ErrorKind::NotFound,
+        }
+    }
+
+    /// Prepares a node that is in no cluster for a new membership. A Raft log may be all that is
+    /// left of a cluster whose `node.json` was lost, so it is renamed together with its keys.
+    pub(crate) fn begin(&self, now: base::Timestamp) -> Result<()> {
+        if self.has_log() {
+            let aside = self.path.with_added_extension(format!("orphaned-{}", now.0));
+            fs::rename(&self.path, &aside)
+                .with_context(|| format!("cannot move {} aside", self.path.display()))?;
+            tracing::warn!(path = %aside.display(), "kept the Raft log of an earlier cluster");
+        }
+        self.abandon()
+    }
+
+    /// Removes what a failed or interrupted `init`, `join` or `restore` has left.
+    pub(crate) fn abandon(&self) -> Result<()> {
+        self.clear(last_copy::check(Deletion::IncompleteCopy)?)
+    }
+
+    /// Removes the membership with its Raft log.
+    pub(crate) fn clear(&self, _: Permit) -> Result<()> {
         let removed = |result: std::io::Result<()>, path: &Path| match result {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(error).with_context(|| format!("cannot remove {}", path.display()))
@@ -127,7 +153,7 @@ impl SwarmDir {
 
     /// Forgets the managers' log, when this node is no longer one of them.
     #[expect(clippy::disallowed_methods, reason = "no container can write here")]
-    pub(crate) fn clear_raft(&self) -> Result<()> {
+    pub(crate) fn clear_raft(&self, _: Permit) -> Result<()> {
         match fs::remove_dir_all(self.raft()) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
                 Err(error).with_context(|| format!("cannot remove {}", self.raft().display()))

@@ -39,6 +39,8 @@ pub enum Standing {
     None,
     Worker,
     Starting,
+    /// A member that cannot start, with the reason.
+    Failed(String),
     /// A manager that waits for the cluster's unlock key.
     Locked,
     Manager(Box<ClusterApi>),
@@ -49,6 +51,7 @@ impl Standing {
     pub fn fault(&self) -> Fault {
         let message = match self {
             Self::Locked => return lock::fault(),
+            Self::Failed(why) => return Fault::new(ErrorCode::NotAManager, STARTING).hint(why),
             Self::Worker => WORKER,
             Self::None => NONE,
             Self::Starting | Self::Manager(_) => STARTING,
@@ -109,8 +112,8 @@ impl PublishedStanding {
     fn standing(self) -> Standing {
         match self.member {
             None if self.locked => Standing::Locked,
-            None if self.begins || self.error.is_some() => Standing::Starting,
-            None => Standing::None,
+            None if self.begins => Standing::Starting,
+            None => self.error.map_or(Standing::None, Standing::Failed),
             Some(PublishedMember { manager: Some(cluster), .. }) => {
                 Standing::Manager(Box::new(cluster))
             }

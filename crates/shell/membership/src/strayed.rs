@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result};
 
 use super::{Member, Node};
-use crate::join;
+use crate::{checks, join};
 
 /// More than an election takes, or the news of a manager that has joined.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -50,7 +50,7 @@ impl Node {
         if let Some(part) = member.manager.take() {
             part.stop().await;
         }
-        self.dir.clear_raft()?;
+        self.dir.clear_raft(checks::replaced_log()?)?;
         member.settings.remotes = managers.to_vec();
         self.dir.save(&member.settings)?;
         let part = self.open_manager(&member.settings, &member.tls, raft_id).await?;

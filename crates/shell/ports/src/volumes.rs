@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use base::Millis;
 use futures::future::BoxFuture;
+pub use lifecycle::directory::Directory;
 pub use lifecycle::word::Word;
 use tokio::sync::{mpsc, oneshot, watch};
 use types::{NodeId, NodeVolumes, Secret, Volume, VolumeId};

@@ -235,7 +235,12 @@ impl Inner {
             .map_err(io_failed("find the control groups", Path::new("/sys/fs/cgroup")))?;
         let boot_id = shim::process::boot_id()
             .map_err(io_failed("read the boot id", Path::new("/proc/sys/kernel/random/boot_id")))?;
-        let store = Arc::new(ImageStore::open(&options.data_dir)?);
+        let layers_in_use = || {
+            let dirs = fs::read_dir(options.data_dir.join(CONTAINERS_DIR)).into_iter().flatten();
+            let records = dirs.filter_map(|dir| ContainerRecord::read(&dir.ok()?.path()).ok()?);
+            records.flat_map(|record| record.layers).collect()
+        };
+        let store = Arc::new(ImageStore::open_for(&options.data_dir, layers_in_use)?);
         let volumes = VolumeStore::open(&options.data_dir)?;
         let view = DockersView::new(&options.data_dir);
         Ok(Self {

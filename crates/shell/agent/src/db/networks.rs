@@ -32,7 +32,7 @@ impl NetworkDb {
             path: path.to_owned(),
             source: Box::new(error),
         };
-        let db = Database::create(path).map_err(|error| failed(error.into()))?;
+        let db = localdb::open(path).map_err(failed)?;
         let this = Self { db, path: path.to_owned() };
         let prepare = || -> Result<(), redb::Error> {
             let write = this.db.begin_write()?;

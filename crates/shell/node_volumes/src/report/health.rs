@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::Millis;
+use ports::volumes::Directory;
 use runtime::DirectoryFault;
 use types::{ReplicaState, Volume, VolumeId, VolumePhase};
 
@@ -91,18 +92,19 @@ impl Node {
         checked.err().filter(|fault| self.is_failure(slot, fault))
     }
 
-    /// `true` if the fault means that data is missing. An unprotected volume may be removed or
-    /// replaced by hand, as with Docker.
+    /// `true` if the fault means that the volume's data is missing.
     pub(crate) fn is_failure(&self, slot: &Slot, fault: &DirectoryFault) -> bool {
-        let expects_data = record(slot).is_none_or(|volume| volume.expects_data());
-        match fault {
-            DirectoryFault::Unmounted | DirectoryFault::Failing(_) => true,
-            DirectoryFault::Replaced => expects_data,
-            DirectoryFault::Gone => {
-                expects_data && !self.runtime.volume_tombstones().contains(&slot.id)
+        let found = match fault {
+            DirectoryFault::Unmounted => Directory::Unmounted,
+            DirectoryFault::Failing(_) => Directory::Failing,
+            DirectoryFault::Replaced => Directory::Replaced,
+            DirectoryFault::Gone if self.runtime.volume_tombstones().contains(&slot.id) => {
+                Directory::Removed
             }
-            DirectoryFault::Unknown(_) => false,
-        }
+            DirectoryFault::Gone => Directory::Gone,
+            DirectoryFault::Unknown(_) => return false,
+        };
+        found.is_missing_data(record(slot).is_none_or(|volume| volume.expects_data()))
     }
 
     fn nested_volume(&self, slot: &Slot, all: &[Arc<Slot>]) -> Option<String> {

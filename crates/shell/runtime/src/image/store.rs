@@ -57,14 +57,31 @@ const FORMAT: u64 = 1;
 impl ImageStore {
     /// Opens or makes the store; what no record names is swept away.
     pub(crate) fn open(data_dir: &Path) -> Result<Self, RuntimeError> {
+        Self::open_for(data_dir, Vec::new)
+    }
+
+    /// The same. If the records are lost, the layers that `in_use` names are kept, so that existing
+    /// containers keep their files while the images are fetched again.
+    pub(crate) fn open_for(
+        data_dir: &Path,
+        in_use: impl FnOnce() -> Vec<String>,
+    ) -> Result<Self, RuntimeError> {
         for name in [LAYERS_DIR, INGEST_DIR, TRASH_DIR] {
             let path = data_dir.join(name);
             make_dir(&path).map_err(io_failed("make the image store", &path))?;
         }
         let links = data_dir.join(LAYERS_DIR).join(LINKS_DIR);
         make_dir(&links).map_err(io_failed("make the image store", &links))?;
-        let database = open_database(data_dir)?;
-        let known = load(&database)?;
+        let path = data_dir.join(DATABASE);
+        let database = localdb::open(&path).map_err(|error| {
+            refused("open the image records", format!("{}: {error}", path.display()))
+        })?;
+        let mut known = load(&database)?;
+        if known.layers.is_empty() {
+            let size = |id: &str| safefs::size(&data_dir.join(LAYERS_DIR).join(dir_name(id)));
+            let ids: BTreeSet<String> = in_use().into_iter().collect();
+            known.layers.extend(ids.into_iter().map(|id| (id.clone(), size(&id))));
+        }
         let store = Self {
             data_dir: data_dir.to_owned(),
             database: Mutex::new(Some(database)),

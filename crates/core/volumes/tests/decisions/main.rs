@@ -1,6 +1,9 @@
 //! First homes, refusals and the conditions of a failover. Whole runs are the simulation's.
 
 #![allow(clippy::unwrap_used)] // helpers of tests, outside a test function
+
+mod safety;
+
 use std::sync::Arc;
 
 use base::{Millis, Timestamp};
@@ -135,7 +138,8 @@ fn a_failover_waits_for_the_leases_of_this_leader_and_the_last_one() {
     scene.facts.leads_since = Millis::ZERO;
     let volume = scene.settle();
     assert_eq!((volume.home, volume.generation), (Some(node_id("c")), 2));
-    assert_eq!(volume.arrival.unwrap().loss, Some(Millis(5_000)));
+    // Four seconds before the last answer, and the lease after it.
+    assert_eq!(volume.arrival.unwrap().loss, Some(Millis(19_750)));
 }
 
 #[test]
@@ -158,7 +162,7 @@ fn a_short_silence_at_the_holder_is_no_reason_for_a_failover() {
 fn an_old_copy_opens_only_when_a_user_accepts_the_loss() {
     let mut scene = Scene::stranded(16_000, 85_000);
     let volume = scene.settle();
-    assert!(status(scene.input(), &volume)[0].contains("lacks up to 70 s, 30 s are allowed"));
+    assert!(status(scene.input(), &volume)[0].contains("lacks up to 85 s, 30 s are allowed"));
     apply(
         &mut scene.view,
         Author::Api,

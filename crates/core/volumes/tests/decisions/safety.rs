@@ -1,0 +1,205 @@
+//! The loss bound, the choice of standbys, and ways back from a move or a dead disk.
+
+use types::{LossGuard, Scrub};
+
+use super::*;
+
+impl Scene {
+    fn edit(&mut self, change: impl FnOnce(&mut Volume)) {
+        let mut volume = Volume::clone(self.view.volume("data").unwrap());
+        change(&mut volume);
+        apply(&mut self.view, Author::Api, Change::SetVolume(Box::new(volume)));
+    }
+
+    fn set_down(&mut self, node: &str) {
+        self.facts.reports.remove(&node_id(node));
+        let status = NodeStatus { state: NodeState::Down, ..NodeStatus::default() };
+        let change = Change::SetNodeStatus { id: node_id(node), status };
+        apply(&mut self.view, Author::Dispatch, change);
+    }
+
+    /// The primary reports a copy of that age, and that it enforces the default `max-loss`.
+    fn primary_reports(&mut self, age: u64) -> LossGuard {
+        let primary = self.has("a", ReplicaState::Open);
+        primary.copy_age = Some(Millis(age));
+        primary.enforced_loss = Some(Millis(30_000));
+        self.settle().loss_guard
+    }
+
+    /// Lets time pass for a leader that keeps its timers, and hears these nodes.
+    fn pass(&mut self, memory: &mut Memory, seconds: u64, nodes: &[&str]) -> Volume {
+        for _ in 0..seconds {
+            self.monotonic.0 += 1_000;
+            self.now = self.now + Millis(1_000);
+            nodes.iter().for_each(|node| _ = self.report(node));
+            for atom in decide(self.input(), memory) {
+                let stamp = Stamp { index: self.view.index() + 1, time: self.now };
+                self.view.apply(stamp, &atom, &mut Vec::new()).unwrap();
+            }
+        }
+        Volume::clone(self.view.volume("data").unwrap())
+    }
+}
+
+#[test]
+fn the_guard_counts_once_the_primary_confirms_it_and_ends_when_the_copy_is_late() {
+    let mut scene = Scene::copied();
+    assert_eq!(scene.primary_reports(2_000), LossGuard::Requested);
+    assert_eq!(scene.primary_reports(2_000), LossGuard::Enforced);
+    scene.monotonic.0 += 60_000;
+    assert_eq!(scene.settle().loss_guard, LossGuard::Enforced, "silence is not lateness");
+    assert_eq!(scene.primary_reports(25_001), LossGuard::Off);
+}
+
+#[test]
+fn a_new_leader_fails_over_by_the_standbys_silence_only_if_the_limit_is_enforced() {
+    for (guard, generation) in [(LossGuard::Enforced, 2), (LossGuard::Requested, 1)] {
+        let mut scene = Scene::stranded(60_000, 64_000);
+        scene.edit(|volume| volume.loss_guard = guard);
+        scene.facts.heard.remove(&node_id("a"));
+        scene.facts.leads_since = Millis(scene.monotonic.0 - 20_000);
+        let volume = scene.settle();
+        assert_eq!(volume.generation, generation, "{guard:?}");
+        assert!(volume.arrival.is_none_or(|arrival| arrival.loss == Some(Millis(30_000))));
+    }
+}
+
+#[test]
+fn a_damaged_copy_is_not_promoted_automatically() {
+    let mut scene = Scene::stranded(16_000, 20_000);
+    scene.report("c").volumes.replicas[0].scrub =
+        Some(Scrub { verified_age: None, damaged_blocks: 1 });
+    let volume = scene.settle();
+    assert_eq!(volume.generation, 1);
+    assert!(status(scene.input(), &volume)[0].contains("on c is damaged"));
+}
+
+#[test]
+fn a_lost_standby_is_replaced_after_max_loss_and_its_copy_outlasts_the_next_ones_verification() {
+    let mut scene = Scene::copied();
+    let mut memory = Memory::default();
+    scene.set_down("c");
+    assert_eq!(scene.pass(&mut memory, 29, &["a", "b"]).holder, Some(node_id("c")));
+    assert_eq!(scene.pass(&mut memory, 1, &["a", "b"]).holder, Some(node_id("b")));
+    scene.has("a", ReplicaState::Open);
+    scene.has("b", ReplicaState::Whole).scrub = Some(Scrub::default());
+    let volume = scene.settle();
+    scene.has("c", ReplicaState::Whole);
+    assert!(volume.holder_is_whole && !concerns(scene.input(), &volume, node_id("c")));
+    scene.has("b", ReplicaState::Whole).scrub =
+        Some(Scrub { verified_age: Some(Millis::ZERO), damaged_blocks: 0 });
+    assert!(concerns(scene.input(), &volume, node_id("c")));
+}
+
+#[test]
+fn standbys_and_move_targets_pass_the_schedulers_filters() {
+    for (rule, why) in [("reserve.cpu=40", "reservations"), ("port=80", "host port")] {
+        let services = format!(
+            "service db replicas=1 {rule}\n\
+             service other replicas=1 {rule} label.shoal.follow-volume=off\n\
+             task other.1 @c running"
+        );
+        let mut scene = Scene::new(&services, "copies=1");
+        let other = scene.view.service(service_id("other")).unwrap().clone();
+        let mut spec = ServiceSpec::clone(&other.spec);
+        spec.task.container.mounts.clear();
+        let expect = other.meta.spec_version;
+        let change = Change::UpdateService { id: other.id, expect, spec: Arc::new(spec) };
+        apply(&mut scene.view, Author::Api, change);
+        scene.settle();
+        scene.has("a", ReplicaState::Open);
+        let volume = scene.settle();
+        assert_eq!(volume.holder, Some(node_id("b")), "{rule}: c would be in another zone");
+        let full = scene.view.node(node_id("c")).unwrap();
+        let refusal = volumes::check_target(scene.input(), &volume, full).unwrap_err();
+        assert!(refusal.contains(why), "{refusal}");
+
+        scene.edit(|volume| volume.holder = Some(node_id("c")));
+        let mut memory = Memory::default();
+        assert_eq!(scene.pass(&mut memory, 5, &["a", "b", "c"]).holder, Some(node_id("c")));
+        assert_eq!(scene.pass(&mut memory, 7, &["a", "b", "c"]).holder, Some(node_id("b")));
+    }
+}
+
+#[test]
+fn the_only_manager_is_the_last_choice_as_standby() {
+    let services = "node m ready role=manager label.zone=other\nservice db replicas=1";
+    let mut scene = Scene::new(services, "copies=1");
+    scene.report("m");
+    scene.settle();
+    scene.has("a", ReplicaState::Open);
+    assert_eq!(scene.settle().holder, Some(node_id("c")));
+    scene.edit(|volume| {
+        volume.holder = Some(node_id("m"));
+        volume.holder_is_whole = true;
+    });
+    let volume = scene.settle();
+    assert!(status(scene.input(), &volume)[0].contains("add a worker"));
+}
+
+#[test]
+fn a_volume_that_cannot_open_goes_back_only_to_intact_data() {
+    let mut scene = Scene::copied();
+    scene.has("a", ReplicaState::Open);
+    let now = scene.now;
+    scene.edit(|volume| {
+        volume.arrival = Some(types::VolumeArrival::new(node_id("a"), now, ArrivalKind::Move));
+        volume.home = volume.holder.take();
+        volume.holder_is_whole = false;
+        volume.generation += 1;
+        volume.phase = VolumePhase::Opening;
+    });
+    scene.has("c", ReplicaState::Whole).problem = Some("attribute is too large".into());
+    scene.report("a").volumes.replicas[0].failure = Some("its disk fails".into());
+    assert_eq!(scene.settle().phase, VolumePhase::Opening);
+    scene.report("a").volumes.replicas[0].failure = None;
+    let volume = scene.settle();
+    assert_eq!((volume.home, volume.generation), (Some(node_id("a")), 3));
+    assert!(volume.phase.admits_tasks() && volume.arrival.unwrap().is_reverted);
+}
+
+#[test]
+fn a_user_can_overrule_a_live_primary_only_if_it_is_impaired() {
+    let mut scene = Scene::copied();
+    scene.has("c", ReplicaState::Whole).copy_age = Some(Millis(1_000));
+    let volume = scene.settle();
+    assert!(volumes::check_start(scene.input(), &volume).unwrap_err().contains("volume move"));
+    scene.has("a", ReplicaState::Open).problem = Some("cannot read".into());
+    assert!(volumes::check_start(scene.input(), &volume).unwrap().is_some());
+    scene.edit(|volume| volume.accepts_loss = true);
+    assert_eq!(scene.settle().phase, VolumePhase::Missing);
+    scene.has("a", ReplicaState::Open);
+    assert_eq!(scene.settle().home, Some(node_id("c")));
+}
+
+#[test]
+fn an_empty_start_avoids_a_dead_disk() {
+    for (problem, stays) in [(None, true), (Some("its disk fails".to_owned()), false)] {
+        let mut scene = Scene::new("service db replicas=1", "backup=/mnt");
+        scene.settle();
+        scene.has("a", ReplicaState::Open).failure = Some("missing".into());
+        assert_eq!(scene.settle().phase, VolumePhase::Missing);
+        scene.edit(|volume| volume.accepts_loss = true);
+        let primary = scene.has("a", ReplicaState::Open);
+        primary.failure = Some("missing".into());
+        primary.problem = problem;
+        let volume = scene.settle();
+        assert_eq!(volume.arrival.unwrap().kind, ArrivalKind::Empty);
+        assert_eq!(volume.home == Some(node_id("a")), stays);
+    }
+}
+
+#[test]
+fn a_volumes_own_labels_forbid_scaling() {
+    for (labels, is_allowed) in [(vec![], true), (vec![("shoal.copies", "1")], false)] {
+        let mut scene = Scene::new("service db replicas=1", "");
+        scene.report("a").volumes.local[0].labels =
+            labels.iter().map(|(key, value)| ((*key).into(), (*value).into())).collect();
+        scene.settle();
+        let service = scene.view.service(service_id("db")).unwrap();
+        let mode = types::ServiceMode::Replicated(2);
+        let scaled = ServiceSpec { mode, ..ServiceSpec::clone(&service.spec) };
+        assert_eq!(scene.view.check_scaling(service, &scaled).is_ok(), is_allowed);
+        assert_eq!(scene.view.node_with_data_of(service), Some(node_id("a")));
+    }
+}

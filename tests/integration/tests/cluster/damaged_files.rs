@@ -1,0 +1,38 @@
+//! Damage to a node's own files neither keeps it out of the cluster nor costs the Raft log.
+
+use std::fs;
+
+use integration::{LONG, containers, running, wait_until};
+
+use crate::shared_images::run;
+
+#[test]
+fn damaged_databases_are_set_aside_and_a_log_needs_force() {
+    let lab = running(1, 0, "web", 1).unwrap();
+    let host = lab.host(1);
+    let data = host.data_dir();
+    let before = containers(host).unwrap();
+    host.stop().unwrap();
+    let databases = ["swarm/tasks.db", "images.redb", "networks.db"];
+    databases.iter().for_each(|name| fs::write(data.join(name), [0xa5; 9_000]).unwrap());
+    host.start().unwrap();
+    wait_until("the manager", LONG, || Ok(host.running_tasks("web")?.len() == 1)).unwrap();
+    assert!(databases.iter().all(|name| data.join(format!("{name}.damaged")).exists()));
+    assert_eq!(containers(host).unwrap(), before);
+
+    host.stop().unwrap();
+    let settings = data.join("swarm/node.json");
+    fs::write(&settings, "{").unwrap();
+    host.start().unwrap();
+    let refused = |words: &[&str]| host.shoal(words).unwrap().failure().unwrap();
+    assert!(refused(&["node", "ls"]).contains("node.json is damaged"));
+    assert!(refused(&["swarm", "leave"]).contains("--force"));
+
+    host.stop().unwrap();
+    fs::remove_file(&settings).unwrap();
+    host.start().unwrap();
+    run(host, &format!("swarm init --advertise-addr {}", host.address()));
+    let mut entries = fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().path());
+    let old = entries.find(|path| path.to_string_lossy().contains("swarm.orphaned-")).unwrap();
+    assert!(fs::read_dir(old.join("raft")).unwrap().count() > 0);
+}

@@ -1,0 +1,123 @@
+//! A primary whose daemon stops or whose disk is missing loses no more than it may.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::thread::sleep;
+use std::time::Duration;
+
+use integration::{
+    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, joined, wait_until,
+};
+
+use crate::shared_images::run;
+
+/// Notes how many bytes it found, and then keeps appending.
+const WRITER: &str = "cat /data/log | wc -c >>/data/found; \
+                      trap exit TERM; while echo x >>/data/log; do sleep 0.05; done";
+
+fn directory(host: &Host) -> PathBuf {
+    host.data_dir().join("volumes/data/_data")
+}
+
+fn written(host: &Host) -> u64 {
+    fs::metadata(directory(host).join("log")).map_or(0, |file| file.len())
+}
+
+fn is_writing(host: &Host) -> bool {
+    let before = written(host);
+    sleep(Duration::from_millis(700));
+    written(host) > before
+}
+
+fn wait_for_column(manager: &Host, column: &str, is_met: impl Fn(&str) -> bool) {
+    wait_until(column, LONG, || {
+        let said = manager.volume_column("data", column)?.concat();
+        anyhow::ensure!(is_met(&said), "{said}");
+        Ok(true)
+    })
+    .unwrap();
+}
+
+/// Starts the service `app` on `primary`, which must have the volume `data` already.
+fn create(lab: &Lab, primary: &Host, labels: &[&str], options: &[&str]) {
+    import_machine(lab).unwrap();
+    wait_for_column(lab.host(1), "Node", |node| node == primary.name());
+    let mount = [&["--mount=source=data,target=/data"], labels].concat().join(",volume-label=");
+    let head = ["service", "create", "-d", "--name", "app", "--no-resolve-image", &mount];
+    let rest = [MACHINE_MOUNT, MACHINE_IMAGE, "/bin/sh", "-c", WRITER];
+    lab.host(1).shoal(&[&head, options, &rest].concat()).unwrap().ok().unwrap();
+    wait_until("the first write", LONG, || Ok(written(primary) > 0)).unwrap();
+}
+
+#[test]
+fn a_task_is_paused_without_its_daemon_and_an_orderly_stop_loses_nothing() {
+    let lab = joined(1, 2).unwrap();
+    let [manager, primary, standby] = [1, 2, 3].map(|number| lab.host(number));
+    run(primary, "volume create data");
+    create(&lab, primary, &["shoal.copies=1", "shoal.max-loss=8s"], &[]);
+    let wait_until_guarded = || {
+        wait_for_column(manager, "Copy", |copy| copy.starts_with("h3, "));
+        // The status passes through "not ready" on the way.
+        sleep(Duration::from_millis(1_500));
+        wait_for_column(manager, "Status", str::is_empty);
+    };
+    wait_until_guarded();
+    let task = manager.running_tasks("app").unwrap().remove(0).id;
+
+    primary.kill().unwrap();
+    wait_until("the pause", LONG, || Ok(!is_writing(primary))).unwrap();
+    primary.start().unwrap();
+    wait_until("the task to resume", LONG, || Ok(is_writing(primary))).unwrap();
+    assert_eq!(manager.running_tasks("app").unwrap()[0].id, task, "it was paused, not killed");
+    assert!(!run(primary, "ps").contains("Paused"));
+
+    wait_until_guarded();
+    primary.stop().unwrap();
+    let confirmed = written(primary);
+    wait_until("the failover", LONG, || Ok(directory(standby).join("found").exists())).unwrap();
+    wait_until("the new task's note", LONG, || {
+        let found = fs::read_to_string(directory(standby).join("found"))?;
+        anyhow::ensure!(found.lines().last() == Some(&confirmed.to_string()), "{found:?}");
+        Ok(true)
+    })
+    .unwrap();
+    assert_eq!(written(primary), confirmed);
+}
+
+#[test]
+fn an_unmounted_disk_is_missing_data_and_prune_and_scaling_leave_it_alone() {
+    let lab = joined(1, 0).unwrap();
+    let host = lab.host(1);
+    let target = lab.folder().join("backups");
+    run(host, &format!("volume create --label shoal.backup={} data", target.display()));
+    let disk = lab.folder().join("disk");
+    fs::create_dir(&disk).unwrap();
+    let mount = || {
+        let status = Command::new("mount").arg("--bind").arg(&disk).arg(directory(host)).status();
+        assert!(status.unwrap().success());
+    };
+    let unmount = || Command::new("umount").arg("-l").arg(directory(host)).status().unwrap();
+    mount();
+    create(&lab, host, &[], &["--mount=target=/data/inner"]);
+    wait_for_column(host, "Status", |said| said.contains("/data/inner are not protected"));
+    let refusal = host.shoal(&["service", "scale", "-d", "app=2"]).unwrap().failure().unwrap();
+    assert!(refusal.contains("only one writer"), "{refusal}");
+
+    run(host, "service scale app=0");
+    wait_until("the container to go", LONG, || Ok(run(host, "ps -aq").is_empty())).unwrap();
+    run(host, "volume prune --all --force");
+    assert_eq!(run(host, "volume ls -q"), "data");
+
+    assert!(unmount().success());
+    wait_for_column(host, "Status", |said| said.contains("is not mounted"));
+    run(host, "service scale -d app=1");
+    wait_until("the task's reason", LONG, || {
+        Ok(run(host, "explain service app").contains("the data of its volume data is missing"))
+    })
+    .unwrap();
+    assert_eq!(fs::read_dir(directory(host)).unwrap().count(), 0);
+    mount();
+    wait_until("the task", LONG, || Ok(is_writing(host))).unwrap();
+    unmount();
+}
