@@ -191,8 +191,15 @@ impl VolumeStore {
         names.iter().try_for_each(|name| self.find(name)?.map_or(Ok(()), |one| self.mount(&one)))
     }
 
-    /// Takes back such a mount; nobody has the volume any more.
+    /// Takes back such a mount; nobody has the volume any more. A disk that a user has mounted on
+    /// a plain volume stays, or the next container would start with the empty mount point.
     pub(crate) fn unmount(&self, name: &str) {
+        if self.find(name).is_ok_and(|found| found.is_some_and(|one| !one.options.is_empty())) {
+            self.detach(name);
+        }
+    }
+
+    fn detach(&self, name: &str) {
         let path = self.path(name);
         if is_mounted(&path)
             && let Err(error) = nix::mount::umount2(&path, nix::mount::MntFlags::MNT_DETACH)
@@ -203,7 +210,7 @@ impl VolumeStore {
 
     /// Removes a volume with all that it holds. The caller has seen to it that nobody has it.
     pub(crate) fn remove(&self, name: &str, _: Permit) -> Result<(), RuntimeError> {
-        self.unmount(name);
+        self.detach(name);
         let turn = self.turn();
         let dir = self.dir.join(name);
         if is_mounted(&self.path(name)) {

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use integration::{LONG, containers, running, wait_until};
+use integration::{LONG, containers, load_image, running, wait_until};
 
 use crate::shared_images::run;
 
@@ -12,13 +12,22 @@ fn damaged_databases_are_set_aside_and_a_log_needs_force() {
     let host = lab.host(1);
     let data = host.data_dir();
     let before = containers(host).unwrap();
-    host.stop().unwrap();
-    let databases = ["swarm/tasks.db", "images.redb", "networks.db"];
-    databases.iter().for_each(|name| fs::write(data.join(name), [0xa5; 9_000]).unwrap());
-    host.start().unwrap();
-    wait_until("the manager", LONG, || Ok(host.running_tasks("web")?.len() == 1)).unwrap();
-    assert!(databases.iter().all(|name| data.join(format!("{name}.damaged")).exists()));
+    let restart_with_damaged = |names: &[&str]| {
+        host.stop().unwrap();
+        names.iter().for_each(|name| fs::write(data.join(name), [0xa5; 9_000]).unwrap());
+        host.start().unwrap();
+        assert!(names.iter().all(|name| data.join(format!("{name}.damaged")).exists()));
+    };
+    restart_with_damaged(&["images.redb", "networks.db"]);
     assert_eq!(containers(host).unwrap(), before);
+    assert!(fs::read_dir(data.join("layers")).unwrap().count() > 1, "its layers are gone");
+    load_image(&lab).unwrap();
+
+    restart_with_damaged(&["swarm/tasks.db"]);
+    wait_until("the task", LONG, || {
+        Ok(host.running_tasks("web")?.len() == 1 && containers(host)?.len() == 1)
+    })
+    .unwrap();
 
     host.stop().unwrap();
     let settings = data.join("swarm/node.json");

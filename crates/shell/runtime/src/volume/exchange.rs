@@ -127,9 +127,7 @@ impl ContainerRuntime {
         // Somebody may have put files there by hand.
         let volume = self.volume(name).map_err(io::Error::other)?.unwrap_or_default();
         // A disk that a user mounted there has the data, and moves along with the rename.
-        if !volume.options.is_empty() {
-            self.inner.volumes.unmount(name);
-        }
+        self.inner.volumes.unmount(name);
         let kept = self.kept_name(name);
         self.rename_to(&place, &kept)?;
         self.inner.events.tell(|| RuntimeEvent::VolumeRemoved(name.to_owned()));
