@@ -16,7 +16,8 @@ fn damaged_databases_are_set_aside_and_a_log_needs_force() {
         host.stop().unwrap();
         names.iter().for_each(|name| fs::write(data.join(name), [0xa5; 9_000]).unwrap());
         host.start().unwrap();
-        assert!(names.iter().all(|name| data.join(format!("{name}.damaged")).exists()));
+        let is_aside = |name: &&str| data.join(format!("{name}.damaged")).exists();
+        wait_until("the files to be set aside", LONG, || Ok(names.iter().all(is_aside))).unwrap();
     };
     restart_with_damaged(&["images.redb", "networks.db"]);
     assert_eq!(containers(host).unwrap(), before);

@@ -134,8 +134,10 @@ pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
     let all = filters.flag("all")?.unwrap_or(false) || request.version() < (1, 42);
     let (mut removed, mut bytes) = (Vec::new(), 0);
     for volume in node.runtime.volumes().map_err(|error| fault(&error))? {
-        // Until the membership has started, any volume of the cluster may belong to a service.
-        let is_unknown = node.facts_now().is_none_or(|facts| !facts.error.is_empty());
+        // While no manager is connected, any volume of the cluster may belong to a service.
+        let is_unknown = node
+            .facts_now()
+            .is_none_or(|facts| !facts.error.is_empty() || facts.member && !facts.connected);
         let is_followed =
             node.is_volume_followed(&volume.name) || is_unknown && volume.mark.is_some();
         let deletion = Deletion::Prune { is_followed, is_retained: volume.kept.is_some() };
