@@ -10,7 +10,7 @@ use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 use crate::walk::ENTRIES_MAX;
-use crate::{PIECE_BYTES, Tree, bad};
+use crate::{Entry, PIECE_BYTES, Tree, bad};
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Frame {
@@ -39,6 +39,23 @@ pub enum Frame {
     /// The holder's answer to `Seed`, `End` and `Commit`.
     #[prost(message, tag = "9")]
     Done(()),
+    /// Replaces `Welcome` if the greeting has `is_extended`. The frames below need it.
+    #[prost(message, tag = "10")]
+    Offer(Offer),
+    /// The primary's tree, so that the standby can match the data it already has by path.
+    #[prost(message, tag = "11")]
+    Names(State),
+    /// Like `End`, with the differences from the tree of the stream's previous sync.
+    #[prost(message, tag = "12")]
+    Patch(Patch),
+    /// Asks the standby to read blocks back from its disk. The response is `Damage`.
+    #[prost(message, tag = "13")]
+    Check(Check),
+    #[prost(message, tag = "14")]
+    Damage(Damage),
+    /// Asks the standby to build the directory of its copy. The response is `Done`.
+    #[prost(message, tag = "15")]
+    Build(()),
 }
 
 /// Names a volume, and a round of it.
@@ -64,6 +81,97 @@ pub struct Head {
     /// The round's moment by the sender's clock, in milliseconds since 1970.
     #[prost(uint64, tag = "8")]
     pub moment_ms: u64,
+    /// The sender understands `Offer` and the frames after it.
+    #[prost(bool, tag = "9")]
+    pub is_extended: bool,
+    /// Identifies the primary's directory. Zero from earlier releases.
+    #[prost(fixed64, tag = "10")]
+    pub directory: u64,
+    /// The number of the job that last replaced the directory on purpose, such as a restore.
+    #[prost(uint64, tag = "11")]
+    pub replaced_by: u64,
+    /// A random number that the members of a group share for one sync. Zero without a group.
+    #[prost(fixed64, tag = "12")]
+    pub group_sync: u64,
+    /// The IDs of all volumes that have to commit this sync together.
+    #[prost(string, repeated, tag = "13")]
+    pub group: Vec<String>,
+}
+
+impl Head {
+    /// The fields that stay the same for all syncs of a stream.
+    #[must_use]
+    pub fn volume(&self) -> Self {
+        Self { seed: 0, round: 0, moment_ms: 0, group_sync: 0, group: Vec::new(), ..self.clone() }
+    }
+}
+
+/// The standby's response to a greeting.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Offer {
+    /// It has the sync that the greeting names, or the one after it.
+    #[prost(bool, tag = "1")]
+    pub can_resume: bool,
+    /// It has data from another directory, and expects `Names` before `Seed`.
+    #[prost(bool, tag = "2")]
+    pub wants_names: bool,
+    /// Its whole copy has been verified since its daemon started.
+    #[prost(bool, tag = "3")]
+    pub is_verified: bool,
+}
+
+/// A tree, described as edits to the previous tree.
+#[derive(Clone, PartialEq, Message)]
+pub struct Patch {
+    #[prost(message, required, tag = "1")]
+    pub head: Head,
+    #[prost(message, repeated, tag = "2")]
+    pub steps: Vec<Step>,
+    /// The hash of the encoded result.
+    #[prost(fixed64, tag = "3")]
+    pub checksum: u64,
+}
+
+/// Appends `count` entries of the previous tree, starting at `from`, and then `entries`.
+#[derive(Clone, PartialEq, Message)]
+pub struct Step {
+    #[prost(uint32, tag = "1")]
+    pub from: u32,
+    #[prost(uint32, tag = "2")]
+    pub count: u32,
+    /// Added to the parent index of each reused entry, modulo 2^32.
+    #[prost(uint32, tag = "3")]
+    pub shift: u32,
+    #[prost(message, repeated, tag = "4")]
+    pub entries: Vec<Entry>,
+}
+
+/// The hashes that blocks of the standby's copy should have.
+#[derive(Clone, PartialEq, Message)]
+pub struct Check {
+    #[prost(message, repeated, tag = "1")]
+    pub runs: Vec<Hashes>,
+    /// Set on the last part of a pass over the whole copy: milliseconds since the pass began.
+    #[prost(uint64, optional, tag = "2")]
+    pub pass_age_ms: Option<u64>,
+}
+
+/// The blocks that the standby needs again.
+#[derive(Clone, PartialEq, Message)]
+pub struct Damage {
+    #[prost(message, repeated, tag = "1")]
+    pub runs: Vec<Blocks>,
+}
+
+/// Consecutive blocks of an object.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Blocks {
+    #[prost(uint64, tag = "1")]
+    pub object: u64,
+    #[prost(uint32, tag = "2")]
+    pub first: u32,
+    #[prost(uint32, tag = "3")]
+    pub count: u32,
 }
 
 /// A copy but for the contents of its files.
@@ -82,6 +190,9 @@ pub struct Hashes {
     pub object: u64,
     #[prost(fixed64, repeated, tag = "2")]
     pub hashes: Vec<u64>,
+    /// In a `Check`: the number of the first block.
+    #[prost(uint32, tag = "3")]
+    pub first: u32,
 }
 
 /// Bytes of an object, or a number of zeros.
@@ -99,7 +210,7 @@ pub struct Data {
 
 #[derive(Clone, PartialEq, Message)]
 struct Envelope {
-    #[prost(oneof = "Frame", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "Frame", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15")]
     frame: Option<Frame>,
 }
 
@@ -141,7 +252,7 @@ fn check_counts(frame: &[u8]) -> io::Result<()> {
     let mut tree_bytes = 0;
     let mut entries = 0;
     let mut attributes = 0;
-    each_field(frame, END_TAG, &mut |state| {
+    let mut count = |state: &[u8]| {
         each_field(state, TREE_TAG, &mut |tree| {
             tree_bytes += tree.len();
             each_field(tree, ENTRIES_TAG, &mut |entry| {
@@ -152,7 +263,9 @@ fn check_counts(frame: &[u8]) -> io::Result<()> {
                 })
             })
         })
-    })?;
+    };
+    each_field(frame, END_TAG, &mut count)?;
+    each_field(frame, NAMES_TAG, &mut count)?;
     if entries > ENTRIES_MAX || attributes > ATTRIBUTES_MAX {
         return Err(bad(format!("a tree of {entries} entries with {attributes} attributes")));
     }
@@ -181,6 +294,7 @@ fn each_field(
 }
 
 const END_TAG: u32 = 7;
+const NAMES_TAG: u32 = 11;
 const TREE_TAG: u32 = 2;
 const ENTRIES_TAG: u32 = 1;
 const ATTRIBUTES_TAG: u32 = 12;
@@ -189,7 +303,7 @@ const ATTRIBUTES_MAX: usize = 4 * ENTRIES_MAX;
 /// Everything in a frame but the tree: a piece of data, its hashes, or a head.
 const OTHER_BYTES_MAX: usize = 4 * PIECE_BYTES as usize;
 /// The tree of the largest folder.
-const FRAME_BYTES_MAX: usize = 256 * 1024 * 1024;
+pub(crate) const FRAME_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 #[cfg(test)]
 mod tests {

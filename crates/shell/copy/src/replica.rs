@@ -1,35 +1,44 @@
-//! A copy on the holder's disk.
+//! A copy on the standby's disk.
 //!
-//! Owns: `objects/NUMBER`, a file for each inode of the source; `state`, with the tree; and the
-//! round that is under way: its `journal`, and its state as `prepared`, then `committed`.
-//! Does not know: streams; who may open the copy.
-//! Invariant: an object that the state names is written only from the journal of a committed
-//! round, and doing that twice does no harm. New objects are written at once.
+//! It consists of `objects/NUMBER`, a file for each inode of the primary, and `state`, which has
+//! the tree. A sync in progress adds its `journal`, and its state as `prepared`, then `committed`.
+//! An object that the state names is written only from the journal of a committed sync, and doing
+//! that twice does no harm. New objects are written at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::io::{self, BufRead, BufReader, BufWriter, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, fallocate};
 use prost::Message;
 
-use crate::frame::{Data, Frame, Hashes, Head, State};
-use crate::scan::hashes;
+use crate::error::OtherDirectory;
+use crate::frame::{Data, FRAME_BYTES_MAX, Frame, Head, State};
+use crate::probe::Probe;
+use crate::seed::create_objects_dir;
 use crate::tree::sync;
-use crate::{BLOCK_BYTES, FOLDER_BYTES_MAX, PIECE_BYTES, Tree, bad};
+use crate::{BLOCK_BYTES, Checksums, FOLDER_BYTES_MAX, PIECE_BYTES, Tree, bad};
 
 /// The copy in one directory, which has one user at a time.
 #[derive(Debug)]
 pub struct Replica {
-    dir: PathBuf,
-    state: State,
+    pub(crate) dir: PathBuf,
+    pub(crate) state: State,
     /// Of the objects that the state names.
-    sizes: BTreeMap<u64, u64>,
+    pub(crate) sizes: BTreeMap<u64, u64>,
+    pub(crate) sums: Checksums,
+    probe: Probe,
+    prepared: Option<State>,
     journal: Option<BufWriter<File>>,
     journal_bytes: u64,
+    /// The objects that the sync in progress has in its journal, and those it has written directly.
+    journaled: BTreeSet<u64>,
+    created: BTreeSet<u64>,
+    /// The disk may have objects that neither the state nor `created` names.
+    has_unknown_strays: bool,
     /// The object that was written last.
     current: Option<(u64, File)>,
     /// Bytes until the next look at the disk.
@@ -39,19 +48,19 @@ pub struct Replica {
 impl Replica {
     /// Names the copy in `dir`, if there is one. It is whole if its round is not zero.
     pub fn peek(dir: &Path) -> io::Result<Option<Head>> {
-        let state = match read_state(&dir.join(COMMITTED))? {
-            None => read_state(&dir.join(STATE))?,
-            committed => committed,
-        };
-        Ok(state.map(|state| state.head))
+        match read_head(&dir.join(COMMITTED))? {
+            None => read_head(&dir.join(STATE)),
+            committed => Ok(committed),
+        }
     }
 
     /// Opens the copy in `dir`, and finishes its last round. Without one it begins one of `volume`.
-    pub fn open(dir: &Path, volume: &Head) -> io::Result<Self> {
-        let state = match read_state(&dir.join(STATE))? {
+    /// `sums` is the result of the last [`Self::close`], and is ignored if it is out of date.
+    pub fn open(dir: &Path, volume: &Head, sums: Checksums) -> io::Result<Self> {
+        create_objects_dir(dir)?;
+        let state: State = match read(&dir.join(STATE))? {
             Some(state) => state,
             None => {
-                fs::DirBuilder::new().recursive(true).mode(0o700).create(dir.join(OBJECTS))?;
                 let state =
                     State { head: Head { round: 0, ..volume.clone() }, tree: Tree::default() };
                 shim::files::write_atomic(&dir.join(STATE), &state.encode_to_vec())?;
@@ -59,11 +68,31 @@ impl Replica {
                 state
             }
         };
-        let (dir, sizes) = (dir.to_owned(), state.tree.sizes());
-        let mut copy =
-            Self { dir, state, sizes, journal: None, journal_bytes: 0, current: None, room: 0 };
+        let mut sums = Some(sums).filter(|sums| sums.head == state.head).unwrap_or_default();
+        sums.head = state.head.clone();
+        sums.use_seed(Self::peek(dir)?.map_or(0, |head| head.seed));
+        let mut copy = Self {
+            dir: dir.to_owned(),
+            sizes: state.tree.sizes(),
+            state,
+            sums,
+            probe: Probe::default(),
+            prepared: None,
+            journal: None,
+            journal_bytes: 0,
+            journaled: BTreeSet::new(),
+            created: BTreeSet::new(),
+            has_unknown_strays: true,
+            current: None,
+            room: 0,
+        };
         copy.apply()?;
         Ok(copy)
+    }
+
+    #[must_use]
+    pub fn close(self) -> Checksums {
+        self.sums
     }
 
     #[must_use]
@@ -71,39 +100,74 @@ impl Replica {
         &self.state.head
     }
 
-    /// Makes the prepared round count, also after a power cut.
-    pub fn commit(&mut self) -> io::Result<()> {
-        self.rename(PREPARED, COMMITTED)
+    /// Makes the prepared round of the copy in `dir` count, also after a power cut.
+    pub fn commit(dir: &Path) -> io::Result<()> {
+        rename(dir, PREPARED, COMMITTED)
     }
 
-    /// Makes the folder of the last whole round. It shares its files with the copy, which must take
-    /// no round once the folder is used.
-    pub fn build(self, dest: &Path) -> io::Result<()> {
-        safefs::remove(dest)?;
-        self.state.tree.build(&self.dir.join(OBJECTS), dest)
+    /// Makes the directory of the last whole sync, unless that is there already. It shares its
+    /// files with the copy, which must take no sync once the directory is in use.
+    pub fn build(&mut self, dest: &Path) -> io::Result<()> {
+        if !self.sums.is_built || !dest.exists() {
+            self.discard_directory(dest)?;
+            self.state.tree.build(&self.dir.join(OBJECTS), dest)?;
+            self.sums.is_built = true;
+        }
+        Ok(())
     }
 
-    /// Gives back the room of a round that did not end.
-    pub fn abandon(mut self) -> io::Result<()> {
-        self.apply()?;
-        self.remove_strays()
+    /// `true` if [`Self::build`] has nothing left to do.
+    #[must_use]
+    pub fn is_built(&self) -> bool {
+        self.sums.is_built
     }
 
-    /// Also of objects that a round has left which did not end: a first copy goes on where it was.
-    pub(crate) fn hash_all(
-        &self,
-        seed: u64,
-        tell: &mut dyn FnMut(Hashes) -> io::Result<()>,
-    ) -> io::Result<()> {
-        let mut piece = Vec::with_capacity(PIECE_BYTES as usize);
-        for object in self.stored()? {
-            let file = File::open(self.path(object))?;
-            while (&file).take(PIECE_BYTES).read_to_end(&mut piece)? > 0 {
-                tell(Hashes { object, hashes: hashes(seed, &piece).collect() })?;
-                piece.clear();
+    /// Fills vanished and truncated objects with zeros, so that the rest of a damaged copy can be
+    /// built.
+    pub fn fill_gaps(&mut self) -> io::Result<()> {
+        for (object, size) in self.sizes.clone() {
+            if self.open_object(object)?.is_none_or(|file| file.facts.len() < size) {
+                self.resize(object, size)?;
+                sync(&[self.path(object)])?;
             }
         }
         Ok(())
+    }
+
+    /// Removes a directory that was built for a move which then did not happen.
+    pub(crate) fn discard_directory(&mut self, dest: &Path) -> io::Result<()> {
+        self.sums.is_built = false;
+        safefs::remove(dest)
+    }
+
+    /// Gives back the room of a round that did not end.
+    pub fn abandon(&mut self) -> io::Result<()> {
+        self.apply()?;
+        self.has_unknown_strays = true;
+        self.remove_strays(&BTreeMap::new())
+    }
+
+    /// Fails if the primary's directory is no longer the one that this copy was made of, although
+    /// no failover, move or restore explains it. Its disk is probably not mounted.
+    pub fn check_same_directory(&self, head: &Head, tree: Option<&Tree>) -> io::Result<()> {
+        let own = self.head();
+        let is_explained = (own.generation, own.replaced_by) != (head.generation, head.replaced_by);
+        let differs = match (own.directory, head.directory) {
+            (0, _) | (_, 0) => tree.is_some_and(|tree| tree.root() != self.state.tree.root()),
+            (own, theirs) => own != theirs,
+        };
+        if own.round > 0 && differs && !is_explained {
+            return Err(io::Error::other(OtherDirectory));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn set_renumbered(&mut self, state: State) {
+        self.sizes = state.tree.sizes();
+        self.sums.head = state.head.clone();
+        self.sums.is_built = false;
+        self.state = state;
+        self.current = None;
     }
 
     pub(crate) fn add(&mut self, data: Data) -> io::Result<()> {
@@ -118,39 +182,63 @@ impl Replica {
         }
         self.room = self.room.checked_sub(length + BLOCK_BYTES).ok_or(Errno::ENOSPC)?;
         if !self.sizes.contains_key(&data.object) {
+            self.created.insert(data.object);
             return self.write(&data);
         }
+        self.journaled.insert(data.object);
         self.journal_bytes += length;
         Frame::Data(data).write(self.journal()?)
     }
 
     /// Brings everything of a round to the disk.
-    pub(crate) fn prepare(&mut self, state: &State) -> io::Result<()> {
+    pub(crate) fn prepare(&mut self, state: State) -> io::Result<()> {
         state.tree.check()?;
+        let encoded = state.encode_to_vec();
+        if encoded.len() > FRAME_BYTES_MAX {
+            return Err(bad(format!("a tree of {} bytes", encoded.len())));
+        }
+        // A sync that cannot be promoted must not replace one that can.
+        self.probe.try_tree(&state.tree, &self.dir)?;
         let mut written = [JOURNAL, PREPARED].map(|name| self.dir.join(name)).to_vec();
         for (object, size) in state.tree.sizes() {
             if size > FOLDER_BYTES_MAX {
                 return Err(bad(format!("a file of {size} bytes")));
             }
-            if !self.sizes.contains_key(&object) {
-                self.file(object)?.set_len(size)?;
-                written.push(self.path(object));
+            match self.sizes.get(&object) {
+                None => {
+                    self.resize(object, size)?;
+                    written.push(self.path(object));
+                }
+                // Applying would fill a vanished or truncated object with holes, unnoticed.
+                Some(old) if *old != size || self.journaled.contains(&object) => {
+                    self.open_object(object)?;
+                }
+                Some(_) => {}
             }
         }
         self.journal()?.flush()?;
-        fs::write(self.dir.join(PREPARED), state.encode_to_vec())?;
+        fs::write(self.dir.join(PREPARED), encoded)?;
         written.extend([self.dir.join(OBJECTS), self.dir.clone()]);
+        self.prepared = Some(state);
         sync(&written)
     }
 
     /// Works in the journal if its round is committed, and removes it.
     pub(crate) fn apply(&mut self) -> io::Result<()> {
-        (self.journal, self.journal_bytes) = (None, 0);
+        self.journal = None;
+        self.journal_bytes = 0;
+        self.journaled.clear();
+        // The file may have been deleted or replaced since it was opened.
+        self.current = None;
         let path = self.dir.join(JOURNAL);
-        if let Some(state) = read_state(&self.dir.join(COMMITTED))? {
+        let committed = self.dir.join(COMMITTED);
+        let state = match self.prepared.take() {
+            Some(state) if committed.try_exists()? => Some(state),
+            _ => read(&committed)?,
+        };
+        if let Some(state) = state {
             let mut journal = BufReader::with_capacity(BUFFER_BYTES, File::open(&path)?);
-            let (sizes, mut touched, mut written) =
-                (state.tree.sizes(), BTreeSet::new(), Vec::new());
+            let mut touched = BTreeSet::new();
             while !journal.fill_buf()?.is_empty() {
                 let Frame::Data(data) = Frame::read(&mut journal)? else {
                     return Err(bad("the journal is damaged"));
@@ -158,28 +246,47 @@ impl Replica {
                 touched.insert(data.object);
                 self.write(&data)?;
             }
+            let sizes = state.tree.sizes();
+            let mut written = Vec::new();
             for (object, size) in &sizes {
                 if touched.contains(object) || self.sizes.get(object).is_some_and(|old| old != size)
                 {
-                    self.file(*object)?.set_len(*size)?;
+                    self.resize(*object, *size)?;
                     written.push(self.path(*object));
                 }
             }
             sync(&written)?;
-            self.rename(COMMITTED, STATE)?;
-            (self.state, self.sizes) = (state, sizes);
-            self.remove_strays()?;
+            rename(&self.dir, COMMITTED, STATE)?;
+            self.sums.note_committed(&state.head);
+            self.state = state;
+            let former = std::mem::replace(&mut self.sizes, sizes);
+            self.remove_strays(&former)?;
         }
-        if path.exists() { fs::remove_file(path) } else { Ok(()) }
+        // In this order, so that no prepared state is ever committed without its journal.
+        remove_file(&self.dir.join(PREPARED))?;
+        remove_file(&path)
     }
 
-    fn remove_strays(&mut self) -> io::Result<()> {
+    fn resize(&mut self, object: u64, size: u64) -> io::Result<()> {
+        self.sums.note_size(object, size);
+        self.file(object)?.set_len(size)
+    }
+
+    fn remove_strays(&mut self, former: &BTreeMap<u64, u64>) -> io::Result<()> {
         self.current = None;
-        let mut strays = self.stored()?.into_iter().filter(|id| !self.sizes.contains_key(id));
-        strays.try_for_each(|object| fs::remove_file(self.path(object)))
+        let mut candidates = Vec::from_iter(std::mem::take(&mut self.created));
+        candidates.extend(former.keys());
+        if std::mem::take(&mut self.has_unknown_strays) {
+            candidates.extend(self.stored()?);
+        }
+        for object in candidates.into_iter().filter(|object| !self.sizes.contains_key(object)) {
+            self.sums.note_size(object, 0);
+            remove_file(&self.path(object))?;
+        }
+        Ok(())
     }
 
-    fn stored(&self) -> io::Result<Vec<u64>> {
+    pub(crate) fn stored(&self) -> io::Result<Vec<u64>> {
         let number = |file: fs::DirEntry| file.file_name().to_str()?.parse().ok();
         fs::read_dir(self.dir.join(OBJECTS))?
             .filter_map(|file| file.map(number).transpose())
@@ -187,6 +294,7 @@ impl Replica {
     }
 
     fn write(&mut self, data: &Data) -> io::Result<()> {
+        self.sums.note_written(data);
         let file = self.file(data.object)?;
         if data.zeros == 0 {
             return file.write_all_at(&data.bytes, data.offset);
@@ -218,12 +326,7 @@ impl Replica {
         Ok(self.journal.insert(journal))
     }
 
-    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.dir.join(from), self.dir.join(to))?;
-        File::open(&self.dir)?.sync_all()
-    }
-
-    fn path(&self, object: u64) -> PathBuf {
+    pub(crate) fn path(&self, object: u64) -> PathBuf {
         self.dir.join(OBJECTS).join(object.to_string())
     }
 }
@@ -236,17 +339,39 @@ pub fn free_bytes(dir: &Path) -> io::Result<u64> {
     Ok(bytes(disk.blocks_available()).saturating_sub(bytes(disk.blocks() / 20).min(256 << 20)))
 }
 
-fn read_state(path: &Path) -> io::Result<Option<State>> {
+fn read<M: Message + Default>(path: &Path) -> io::Result<Option<M>> {
     match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        bytes => Ok(Some(State::decode(&bytes?[..])?)),
+        bytes => Ok(Some(M::decode(&bytes?[..])?)),
     }
 }
 
-const OBJECTS: &str = "objects";
-const STATE: &str = "state";
-const JOURNAL: &str = "journal";
-const PREPARED: &str = "prepared";
+pub(crate) fn read_head(path: &Path) -> io::Result<Option<Head>> {
+    /// A [`State`] whose tree is skipped.
+    #[derive(Message)]
+    struct HeadOnly {
+        #[prost(message, required, tag = "1")]
+        head: Head,
+    }
+    Ok(read::<HeadOnly>(path)?.map(|state| state.head))
+}
+
+fn remove_file(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+fn rename(dir: &Path, from: &str, to: &str) -> io::Result<()> {
+    fs::rename(dir.join(from), dir.join(to))?;
+    File::open(dir)?.sync_all()
+}
+
+pub(crate) const OBJECTS: &str = "objects";
+pub(crate) const STATE: &str = "state";
+pub(crate) const JOURNAL: &str = "journal";
+pub(crate) const PREPARED: &str = "prepared";
 const COMMITTED: &str = "committed";
 
 const BUFFER_BYTES: usize = 256 * 1024;

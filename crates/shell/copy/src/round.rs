@@ -1,8 +1,7 @@
-//! One round: passes over a folder until one of them has seen a single moment.
+//! One sync: passes over a group of directories until a pass has seen them all at a single moment.
 //!
-//! Owns: what is read while the writers stand still, and what ahead of that.
-//! Does not know: how they are stopped.
-//! Invariant: writers never wait for the receiver, and are thawed however a pass ends.
+//! As much as possible is listed and read while the writers run. They never wait for the receiver,
+//! and are thawed however a pass ends.
 
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};
@@ -12,8 +11,7 @@ use nix::time::{ClockId, clock_gettime};
 use safefs::Root;
 
 use crate::scan::{Due, Scanner};
-use crate::walk::Listing;
-use crate::{Sink, Writers};
+use crate::{GroupError, GroupSink, Sink, Writers};
 
 /// Figures of a whole round.
 #[derive(Clone, Copy, Debug, Default)]
@@ -29,15 +27,20 @@ pub struct Round {
     /// Of files that had to be read as a whole during the pause.
     pub whole_bytes: u64,
     pub files: usize,
+    /// The names that had to be listed during the pause.
+    pub listed: usize,
 }
 
-/// The writers during one pass, and the blocks that wait for their thaw.
+/// The writers during a sync, and the blocks that wait for their thaw.
 struct Pass<'a, 'b> {
     writers: &'a mut dyn Writers,
-    sink: &'a mut Sink<'b>,
-    round: &'a mut Round,
+    sink: &'a mut GroupSink<'b>,
+    /// One for each member.
+    rounds: Vec<Round>,
+    /// The total of the previous pass.
+    due: Due,
     frozen_since: Option<Millis>,
-    held: Vec<(u64, u64, Vec<u8>)>,
+    held: Vec<(usize, u64, u64, Vec<u8>)>,
     held_bytes: usize,
 }
 
@@ -48,51 +51,38 @@ impl Scanner {
     /// `ResourceBusy` if no pass saw one moment; what was handed on counts for the next round.
     /// `Unsupported` for a folder that cannot be copied.
     pub fn round(&mut self, writers: &mut dyn Writers, sink: &mut Sink<'_>) -> io::Result<Round> {
-        let (mut round, mut due) = (Round::default(), Due { once: u64::MAX, always: 0 });
-        for _ in 0..PASSES_MAX {
-            let (frozen_since, held) = (Some(now()), Vec::new());
-            let pass = Pass { writers, sink, round: &mut round, frozen_since, held, held_bytes: 0 };
-            if self.pass(pass, &mut due)? {
-                return Ok(Round {
-                    whole_bytes: due.always,
-                    files: self.tree().entries.len(),
-                    ..round
-                });
-            }
-        }
-        Err(io::Error::new(io::ErrorKind::ResourceBusy, "it changes faster than it is copied"))
+        let rounds =
+            round_together(&mut [self], writers, &mut |_, id, at, bytes| sink(id, at, bytes))?;
+        Ok(rounds[0])
     }
+}
 
-    fn pass(&mut self, mut pass: Pass<'_, '_>, due: &mut Due) -> io::Result<bool> {
-        let root = Root::open(&self.folder)?;
-        // Also for reading ahead: a write is told before it is done, and a freeze waits for that.
-        let changes = pass.writers.freeze()?;
-        pass.round.frozen_at = now();
-        pass.round.moment =
-            Timestamp(UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64));
-        let listing = Listing::read(&root, &self.listing, pass.writers);
-        self.has_lost_changes |= listing.is_err();
-        let listing = match listing {
-            // Somebody on the host is at work in the folder.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-            listing => listing?,
-        };
-        let before = std::mem::replace(due, self.plan(listing, &changes));
-        let thaw_at = now().0.saturating_add(decide_patience_ms(before, *due));
-        let read = self.read_due(&root, &mut |id, offset, bytes| {
-            if now().0 >= thaw_at {
-                pass.thaw()?;
+/// Like [`Scanner::round`] for several directories, which are all seen at the same moment.
+/// `writers` must have the same members in the same order.
+pub fn round_together(
+    scanners: &mut [&mut Scanner],
+    writers: &mut dyn Writers,
+    sink: &mut GroupSink<'_>,
+) -> Result<Vec<Round>, GroupError> {
+    let mut pass = Pass {
+        writers,
+        sink,
+        rounds: vec![Round::default(); scanners.len()],
+        due: Due { once: u64::MAX, always: 0 },
+        frozen_since: None,
+        held: Vec::new(),
+        held_bytes: 0,
+    };
+    for number in 0..PASSES_MAX {
+        if pass.run(scanners, number)? {
+            for (member, scanner) in scanners.iter_mut().enumerate() {
+                scanner.update_tree().map_err(GroupError::of(member))?;
+                pass.rounds[member].files = scanner.tree().entries.len();
             }
-            pass.take(id, offset, bytes)
-        });
-        match read.and_then(|is_whole| Ok(pass.thaw()? && is_whole)) {
-            // Blocks have been lost on their way, so the caller must not simply go on.
-            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
-                Err(io::Error::other(error))
-            }
-            result => result,
+            return Ok(std::mem::take(&mut pass.rounds));
         }
     }
+    Err(io::Error::new(io::ErrorKind::ResourceBusy, "it changes faster than it is copied").into())
 }
 
 /// The time for which a pass reads while the writers stand still; the rest it reads ahead.
@@ -106,15 +96,91 @@ fn decide_patience_ms(before: Due, due: Due) -> u64 {
 }
 
 impl Pass<'_, '_> {
-    fn take(&mut self, object: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    /// Returns `true` if this pass saw one moment.
+    fn run(&mut self, scanners: &mut [&mut Scanner], number: u32) -> Result<bool, GroupError> {
+        let mut roots = Vec::new();
+        for (member, scanner) in scanners.iter_mut().enumerate() {
+            let root = Root::open(&scanner.folder).map_err(GroupError::of(member))?;
+            self.list_ahead(member, scanner, &root).map_err(GroupError::of(member))?;
+            roots.push(root);
+        }
+        self.freeze(scanners)?;
+        let avoidable = scanners.iter().filter(|scanner| scanner.can_list_ahead());
+        let backlog: usize = avoidable.map(|scanner| scanner.listing.backlog()).sum();
+        if backlog > PAUSE_NAMES && number < PASSES_MAX / 2 {
+            self.thaw()?;
+        }
+        let mut is_whole = true;
+        let mut due = Due::default();
+        for (member, (scanner, root)) in scanners.iter_mut().zip(&roots).enumerate() {
+            let is_frozen = self.frozen_since.is_some();
+            scanner.listing.examined = 0;
+            let listed = scanner.listing.refresh(root, is_frozen, &mut || self.writers.proceed());
+            is_whole &= listed.map_err(GroupError::of(member))?;
+            let own = scanner.plan();
+            self.rounds[member].listed = scanner.listing.examined;
+            self.rounds[member].whole_bytes = own.always;
+            due = Due { once: due.once + own.once, always: due.always + own.always };
+        }
+        let before = std::mem::replace(&mut self.due, due);
+        let thaw_at = now().0.saturating_add(decide_patience_ms(before, due));
+        for (member, (scanner, root)) in scanners.iter_mut().zip(&roots).enumerate() {
+            let read = scanner.read_due(root, &mut |id, offset, bytes| {
+                if now().0 >= thaw_at {
+                    self.thaw()?;
+                }
+                self.take(member, id, offset, bytes)
+            });
+            is_whole &= read.map_err(lost_blocks).map_err(GroupError::of(member))?;
+        }
+        Ok(self.thaw().map_err(lost_blocks)? && is_whole)
+    }
+
+    /// Brings the listing up to date while the writers run, so that little is left for the pause.
+    fn list_ahead(&mut self, member: usize, scanner: &mut Scanner, root: &Root) -> io::Result<()> {
+        if scanner.listing.identity == 0 {
+            // The first listing is the slowest, and shows how large the directory is.
+            scanner.listing.refresh(root, false, &mut || self.writers.proceed())?;
+        }
+        for _ in 0..LISTINGS_AHEAD_MAX {
+            if !scanner.note_touched(self.writers, member) {
+                break;
+            }
+            scanner.listing.examined = 0;
+            scanner.listing.refresh(root, false, &mut || self.writers.proceed())?;
+            if scanner.listing.examined < PAUSE_NAMES / 8 {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Needed for reading ahead too: a write is reported before it is done, and a freeze waits for
+    /// it to finish.
+    fn freeze(&mut self, scanners: &mut [&mut Scanner]) -> Result<(), GroupError> {
+        self.frozen_since = Some(now());
+        let mut first = Some(self.writers.freeze()?);
+        let frozen_at = now();
+        let moment = Timestamp(UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64));
+        for (member, scanner) in scanners.iter_mut().enumerate() {
+            let changes = first.take().map_or_else(|| self.writers.changes_of(member), Ok);
+            scanner.note_changes(&changes.map_err(GroupError::of(member))?);
+            scanner.note_touched(self.writers, member);
+            self.rounds[member].frozen_at = frozen_at;
+            self.rounds[member].moment = moment;
+        }
+        Ok(())
+    }
+
+    fn take(&mut self, member: usize, object: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
         if bytes.is_empty() {
             return self.writers.proceed();
         }
-        self.round.bytes += bytes.len() as u64;
+        self.rounds[member].bytes += bytes.len() as u64;
         if self.frozen_since.is_none() {
-            return (self.sink)(object, offset, bytes);
+            return (self.sink)(member, object, offset, bytes);
         }
-        self.held.push((object, offset, bytes.to_vec()));
+        self.held.push((member, object, offset, bytes.to_vec()));
         self.held_bytes += bytes.len();
         if self.held_bytes > HELD_BYTES_MAX {
             self.thaw()?;
@@ -126,10 +192,19 @@ impl Pass<'_, '_> {
     fn thaw(&mut self) -> io::Result<bool> {
         let Some(since) = self.frozen_since.take() else { return Ok(false) };
         let stood_still = self.writers.thaw();
-        self.round.pause = self.round.pause.max(Millis(now().0 - since.0));
-        self.held.drain(..).try_for_each(|(id, offset, bytes)| (self.sink)(id, offset, &bytes))?;
+        let pause = Millis(now().0 - since.0);
+        self.rounds.iter_mut().for_each(|round| round.pause = round.pause.max(pause));
+        self.held_bytes = 0;
+        for (member, id, offset, bytes) in self.held.drain(..) {
+            (self.sink)(member, id, offset, &bytes)?;
+        }
         Ok(stood_still)
     }
+}
+
+/// Blocks have been lost on their way, so the caller must not simply try again.
+fn lost_blocks(error: io::Error) -> io::Error {
+    if error.kind() == io::ErrorKind::ResourceBusy { io::Error::other(error) } else { error }
 }
 
 impl Drop for Pass<'_, '_> {
@@ -146,6 +221,11 @@ pub(crate) fn now() -> Millis {
 
 /// More is read ahead while the writers run, as long as that leaves less each time.
 const PAUSE_BYTES: u64 = 8 * 1024 * 1024;
+
+/// More names than this are listed while the writers run. They take about 20 ms.
+pub(crate) const PAUSE_NAMES: usize = 2_048;
+
+const LISTINGS_AHEAD_MAX: u32 = 4;
 
 /// Of a disk that has to be read.
 const SLOW_BYTES_PER_MS: u64 = 128 * 1024;

@@ -1,24 +1,24 @@
-//! Finding the blocks that a receiver lacks.
+//! Finds the blocks that a receiver lacks.
 //!
-//! Owns: the hash of each block that was handed on, and which blocks are to be read again.
-//! Does not know: when writers stand still; where blocks go.
-//! Invariant: the receiver has each block as its hash here says, and a block that may differ from
-//! its hash is due.
+//! The scanner remembers the hash of each block that it has handed on. The receiver has each block
+//! as its hash here says, and a block that may differ from its hash is due to be read again.
 
-use std::collections::BTreeMap;
-use std::fs::File;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::SystemTime;
 
 use safefs::Root;
-use twox_hash::XxHash3_64;
 
+use crate::audit::Audit;
+use crate::blocks::{BLOCK, Reader, UNKNOWN, blocks, count, merged, pieces};
+use crate::round::PAUSE_NAMES;
 use crate::tree::Tree;
-use crate::walk::Listing;
-use crate::{BLOCK_BYTES, Changes, FOLDER_BYTES_MAX, NoWriters, PIECE_BYTES, Sink, bad};
+use crate::walk::{Inode, Listing, Stamp};
+use crate::{BLOCK_BYTES, Changes, FOLDER_BYTES_MAX, Sink, Touched, Writers, bad};
 
 /// One folder, as one receiver has it.
 #[derive(Debug)]
@@ -27,23 +27,46 @@ pub struct Scanner {
     /// Secret from programs, which could else write a block with the hash of the last.
     pub(crate) seed: u64,
     pub(crate) listing: Listing,
-    objects: BTreeMap<u64, Object>,
-    /// Object and block at which the next check begins.
-    cursor: (u64, usize),
-    /// Blocks that the last check found changed: the next changes have to name them.
-    suspects: Vec<(u64, usize)>,
-    missed: Option<PathBuf>,
-    /// Changes were taken, and not worked in.
-    pub(crate) has_lost_changes: bool,
+    pub(crate) tree: Arc<Tree>,
+    pub(crate) objects: BTreeMap<u64, Object>,
+    pub(crate) audit: Audit,
+    /// Objects with blocks to read.
+    due: BTreeSet<u64>,
+    /// Objects with blocks that the receiver has not confirmed.
+    unconfirmed: BTreeSet<u64>,
+    /// Some writes since the last plan are unknown, so the times of files have to tell.
+    is_blind: bool,
+    /// The writers report ranges.
+    is_tracked: bool,
+    /// The writers report names.
+    has_names: bool,
+    /// The directory has been too large to list in a pause. Smaller ones don't ask for names,
+    /// because reporting them slows down the whole file system a little.
+    pub(crate) wants_names: bool,
 }
 
 /// Ranges count blocks.
 #[derive(Debug, Default)]
-struct Object {
-    hashes: Vec<u64>,
-    due: Vec<Range<usize>>,
+pub(crate) struct Object {
+    pub(crate) hashes: Vec<u64>,
+    pub(crate) due: Vec<Range<usize>>,
     /// Handed on since the receiver last confirmed.
     unconfirmed: Vec<Range<usize>>,
+    /// The file at the last plan.
+    seen: Option<Seen>,
+    /// The file's times when all of it was last known to match `hashes`.
+    pub(crate) matched: Option<Stamp>,
+    was_written: bool,
+    was_mapped: bool,
+    /// It will be due as a whole next time too.
+    recurs: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Seen {
+    size: u64,
+    modified: (i64, i64),
+    stamp: Stamp,
 }
 
 /// Bytes that are due.
@@ -62,29 +85,35 @@ impl Scanner {
             seed: RandomState::new().hash_one(&folder),
             folder,
             listing: Listing::default(),
+            tree: Arc::default(),
             objects: BTreeMap::new(),
-            cursor: (0, 0),
-            suspects: Vec::new(),
-            missed: None,
-            has_lost_changes: false,
+            audit: Audit::default(),
+            due: BTreeSet::new(),
+            unconfirmed: BTreeSet::new(),
+            is_blind: false,
+            is_tracked: false,
+            has_names: false,
+            wants_names: false,
         }
     }
 
     /// The tree of the last round.
     #[must_use]
     pub fn tree(&self) -> &Tree {
-        &self.listing.tree
+        &self.tree
     }
 
-    /// A file that changed where the writers' ranges did not say so. They do not count since.
+    /// The total size of the files.
     #[must_use]
-    pub fn missed(&self) -> Option<&PathBuf> {
-        self.missed.as_ref()
+    pub fn bytes(&self) -> u64 {
+        self.listing.bytes
     }
 
     /// Begins again, with a receiver that tells what it has.
     pub(crate) fn reset(&mut self) {
-        *self = Self { missed: self.missed.take(), ..Self::new(self.folder.clone()) };
+        let missed = self.audit.missed.take();
+        *self = Self { wants_names: self.wants_names, ..Self::new(self.folder.clone()) };
+        self.audit.missed = missed;
     }
 
     /// Takes the receiver's next hashes of an object; `told` counts all so far.
@@ -94,134 +123,156 @@ impl Scanner {
             return Err(bad("more hashes than a copy can have"));
         }
         self.objects.entry(object).or_default().hashes.extend(hashes);
+        self.listing.changed.insert(object);
         Ok(())
     }
 
-    pub(crate) fn confirm(&mut self) {
-        self.objects.values_mut().for_each(|object| object.unconfirmed = Vec::new());
+    /// Returns the blocks that were handed on since the last call.
+    pub(crate) fn confirm(&mut self) -> Vec<(u64, Vec<Range<usize>>)> {
+        let take = |id| {
+            let object = self.objects.get_mut(&id)?;
+            Some((id, merged(std::mem::take(&mut object.unconfirmed), object.hashes.len())))
+        };
+        std::mem::take(&mut self.unconfirmed).into_iter().filter_map(take).collect()
     }
 
     /// Hands on again what was not confirmed: the receiver may have it or not.
     pub(crate) fn take_back(&mut self) {
-        for object in self.objects.values_mut() {
-            for range in merged(std::mem::take(&mut object.unconfirmed), object.hashes.len()) {
-                object.hashes[range.clone()].fill(UNKNOWN);
-                object.due.push(range);
-            }
+        for (id, ranges) in self.confirm() {
+            ranges.into_iter().for_each(|range| self.send_again(id, range));
         }
     }
 
-    /// Works in a new listing, and the changes since the last.
-    pub(crate) fn plan(&mut self, listing: Listing, changes: &Changes) -> Due {
-        let last = std::mem::replace(&mut self.listing, listing);
-        let is_trusted = self.missed.is_none();
-        let ranges = changes.ranges.as_ref().filter(|_| is_trusted);
-        self.objects.retain(|id, _| self.listing.find(*id).is_some_and(|(_, one)| one.is_file()));
-        let mut due = Due::default();
-        for (id, inode) in &self.listing.inodes {
-            let entry = &self.listing.tree.entries[inode.at];
-            if !entry.is_file() {
-                continue;
+    /// Has the next round hand on these blocks, whether or not they have changed.
+    pub(crate) fn send_again(&mut self, id: u64, range: Range<usize>) {
+        let Some(object) = self.objects.get_mut(&id) else { return };
+        let end = range.end.min(object.hashes.len());
+        let range = range.start.min(end)..end;
+        object.hashes[range.clone()].fill(UNKNOWN);
+        object.due.push(range);
+        self.due.insert(id);
+    }
+
+    /// `true` if the listing can be kept up to date while the writers run.
+    pub(crate) fn can_list_ahead(&self) -> bool {
+        self.has_names && self.is_tracked && self.audit.missed.is_none()
+    }
+
+    /// Marks what has to be listed again. Returns `false` if the writers never report names.
+    pub(crate) fn note_touched(&mut self, writers: &mut dyn Writers, member: usize) -> bool {
+        self.wants_names |= self.listing.names > PAUSE_NAMES;
+        let touched = if self.wants_names { writers.touched(member) } else { Touched::Untracked };
+        self.has_names = !matches!(touched, Touched::Untracked);
+        match touched {
+            Touched::Known { inodes, names } => {
+                inodes.into_iter().for_each(|inode| self.listing.mark_inode(inode));
+                names.iter().for_each(|(dir, name)| self.listing.mark_name(*dir, name));
             }
-            let (object, count) =
-                (self.objects.entry(*id).or_default(), blocks(&(0..entry.size)).end);
-            let old = last.find(*id).filter(|(_, was)| was.is_file() && !self.has_lost_changes);
-            let (is_mapped, written) =
-                (changes.mapped.contains(id), ranges.and_then(|all| all.get(id)));
-            let is_known = old.is_some_and(|(old, was)| {
-                let is_alike = (was.size, was.modified_s, was.modified_ns)
-                    == (entry.size, entry.modified_s, entry.modified_ns);
-                match ranges {
-                    Some(_) if inode.is_same_file(old) => is_alike || written.is_some(),
-                    _ => is_alike && inode.is_unchanged_since(old),
-                }
-            });
-            object.due.extend(written.into_iter().flatten().map(blocks));
-            match old.map(|(_, was)| was.size).filter(|_| is_known && !is_mapped) {
-                Some(size) if size == entry.size => {}
-                Some(size) => object.due.push(blocks(&(size.min(entry.size)..entry.size))),
-                None => object.due.push(0..count),
-            }
-            object.hashes.resize(count, UNKNOWN);
-            object.due = merged(std::mem::take(&mut object.due), count);
-            let bytes = object.due.iter().map(Range::len).sum::<usize>() as u64 * BLOCK_BYTES;
-            let recurs = old.is_some() && (is_mapped || !is_trusted || !changes.is_tracked);
-            *(if recurs { &mut due.always } else { &mut due.once }) += bytes;
+            Touched::Lost | Touched::Untracked => self.listing.mark_all(),
         }
-        self.has_lost_changes = false;
-        due.once += self.judge_suspects();
+        self.has_names
+    }
+
+    /// Records the writes up to a freeze. They stay recorded even if the pass then fails.
+    pub(crate) fn note_changes(&mut self, changes: &Changes) {
+        self.is_tracked = changes.is_tracked;
+        if changes.ranges.is_none() || self.audit.missed.is_some() {
+            self.is_blind = true;
+            self.listing.mark_all();
+        }
+        let written = changes.ranges.iter().flatten().map(|(id, ranges)| (*id, Some(ranges)));
+        for (id, ranges) in written.chain(changes.mapped.iter().map(|id| (*id, None))) {
+            // Writes through a map, and some asynchronous ones, are not reported as touched.
+            self.listing.mark_inode(id);
+            let Some(object) = self.objects.get_mut(&id) else { continue };
+            self.listing.changed.insert(id);
+            object.was_written |= ranges.is_some();
+            object.was_mapped |= ranges.is_none();
+            object.due.extend(ranges.into_iter().flatten().map(blocks));
+            object.due = merged(std::mem::take(&mut object.due), usize::MAX);
+        }
+    }
+
+    /// Decides what to read of the files that have changed since the last plan.
+    pub(crate) fn plan(&mut self) -> Due {
+        let is_blind = std::mem::take(&mut self.is_blind);
+        let is_always_blind = self.audit.missed.is_some() || !self.is_tracked;
+        for id in std::mem::take(&mut self.listing.changed) {
+            match self.listing.find(id).filter(|inode| inode.entry.is_file()) {
+                Some(inode) => {
+                    self.objects.entry(id).or_default().plan(inode, is_blind, is_always_blind);
+                    self.due.insert(id);
+                }
+                None => drop(self.objects.remove(&id)),
+            }
+        }
+        self.judge_suspects();
+        let mut due = Due::default();
+        self.due.retain(|id| {
+            let Some(object) = self.objects.get_mut(id) else { return false };
+            object.due = merged(std::mem::take(&mut object.due), object.hashes.len());
+            let bytes = object.due.iter().map(Range::len).sum::<usize>() as u64 * BLOCK_BYTES;
+            let recurs = std::mem::take(&mut object.recurs);
+            *(if recurs { &mut due.always } else { &mut due.once }) += bytes;
+            bytes > 0
+        });
         due
     }
 
-    /// After a change that nobody told of, everything is due; returns its bytes.
-    fn judge_suspects(&mut self) -> u64 {
-        let is_untold = |(id, block): &(u64, usize)| {
-            self.objects.get(id).is_some_and(|object| {
-                *block < object.hashes.len() && !object.due.iter().any(|due| due.contains(block))
-            })
-        };
-        let Some((id, _)) = std::mem::take(&mut self.suspects).into_iter().find(is_untold) else {
-            return 0;
-        };
-        self.missed = self.listing.inodes.get(&id).map(|inode| self.listing.tree.path(inode.at));
-        self.make_all_due();
-        self.tree().sizes().values().sum()
-    }
-
-    fn make_all_due(&mut self) {
-        for object in self.objects.values_mut() {
+    pub(crate) fn make_all_due(&mut self) {
+        for (id, object) in &mut self.objects {
             object.due.clear();
             object.due.push(0..object.hashes.len());
+            self.due.insert(*id);
         }
     }
 
     /// Reads what is due, and hands on what differs; after each piece `sink` gets no bytes, as a
     /// sign of progress. `false` if files have moved or shrunk since the listing; they stay due.
     pub(crate) fn read_due(&mut self, root: &Root, sink: &mut Sink<'_>) -> io::Result<bool> {
-        let (mut is_whole, mut buffer) = (true, vec![0; PIECE_BYTES as usize]);
-        for (id, object) in self.objects.iter_mut().filter(|(_, object)| !object.due.is_empty()) {
-            let size = self.listing.find(*id).map_or(0, |(_, entry)| entry.size);
-            let Some(file) = self.listing.open(root, *id)? else {
-                is_whole = false;
+        let mut reader = Reader::new(self.seed);
+        for id in self.due.clone() {
+            let object = self.objects.get_mut(&id).filter(|object| !object.hashes.is_empty());
+            let Some(object) = object else {
+                self.due.remove(&id);
                 continue;
             };
+            let now = SystemTime::now();
+            let Some(mut file) = self.listing.open(root, id)? else {
+                self.listing.mark_inode(id);
+                continue;
+            };
+            self.unconfirmed.insert(id);
             let mut rest = Vec::new();
             for piece in object.due.clone().into_iter().flat_map(pieces) {
-                let Some(bytes) = read(&file, &piece, size, &mut buffer)? else {
+                let Some(read) = reader.read(&mut file, &piece, object.size())? else {
                     rest.push(piece);
                     continue;
                 };
-                for run in object.update(piece.start, hashes(self.seed, bytes)) {
-                    let at = |block: usize| ((block - piece.start) * BLOCK).min(bytes.len());
-                    sink(*id, (run.start * BLOCK) as u64, &bytes[at(run.start)..at(run.end)])?;
+                for run in object.update(piece.start, &read.hashes) {
+                    let at = |block: usize| ((block - piece.start) * BLOCK).min(read.bytes.len());
+                    sink(id, (run.start * BLOCK) as u64, &read.bytes[at(run.start)..at(run.end)])?;
                 }
-                sink(*id, 0, &[])?;
+                sink(id, 0, &[])?;
             }
-            is_whole &= rest.is_empty();
+            if rest.is_empty() {
+                self.due.remove(&id);
+                if object.due.first() == Some(&(0..object.hashes.len())) {
+                    object.matched = Some(Stamp::new(&file.facts, now));
+                }
+            } else {
+                self.listing.mark_inode(id);
+            }
             object.due = rest;
         }
-        Ok(is_whole)
+        Ok(self.due.is_empty())
     }
 
-    /// Compares the next 8 MiB with their hashes, while the writers run. The next round finds out
-    /// whether it is told of the differences.
-    pub fn check_some(&mut self) -> io::Result<()> {
-        let (root, mut buffer) = (Root::open(&self.folder)?, vec![0; PIECE_BYTES as usize]);
-        let ((first, start), mut left) = (std::mem::take(&mut self.cursor), CHECKED_BLOCKS);
-        for (id, object) in self.objects.range(first..).filter(|(_, one)| !one.hashes.is_empty()) {
-            let size = self.listing.find(*id).map_or(0, |(_, entry)| entry.size);
-            let Some(file) = self.listing.open(&root, *id)? else { continue };
-            for piece in pieces(if *id == first { start } else { 0 }..object.hashes.len()) {
-                if left == 0 {
-                    self.cursor = (*id, piece.start);
-                    return Ok(());
-                }
-                left = left.saturating_sub(piece.len());
-                let bytes = read(&file, &piece, size, &mut buffer)?.unwrap_or_default();
-                let found = piece.zip(hashes(self.seed, bytes));
-                let changed = found.filter(|(block, hash)| object.hashes[*block] != *hash);
-                self.suspects.extend(changed.map(|(block, _)| (*id, block)));
-            }
+    /// Brings [`Self::tree`] up to date with the listing.
+    pub(crate) fn update_tree(&mut self) -> io::Result<()> {
+        if self.listing.is_modified {
+            self.tree = Arc::new(self.listing.tree()?);
+            self.listing.is_modified = false;
         }
         Ok(())
     }
@@ -232,8 +283,9 @@ impl Scanner {
         proceed: &dyn Fn() -> io::Result<()>,
     ) -> io::Result<bool> {
         let root = Root::open(&self.folder)?;
-        let mut is_same =
-            Listing::read(&root, &Listing::default(), &mut NoWriters)?.tree == *self.tree();
+        let mut listing = Listing::default();
+        let is_listed = listing.refresh(&root, true, &mut || proceed())?;
+        let mut is_same = is_listed && listing.tree()? == *self.tree;
         self.take_back();
         self.make_all_due();
         let is_whole = self.read_due(&root, &mut |_, _, bytes| {
@@ -245,11 +297,39 @@ impl Scanner {
 }
 
 impl Object {
+    pub(crate) fn size(&self) -> u64 {
+        self.seen.map_or(0, |seen| seen.size)
+    }
+
+    fn plan(&mut self, inode: &Inode, is_blind: bool, is_always_blind: bool) {
+        let size = inode.entry.size;
+        let modified = (inode.entry.modified_s, inode.entry.modified_ns);
+        let old = self.seen.replace(Seen { size, modified, stamp: inode.stamp });
+        let was_written = std::mem::take(&mut self.was_written);
+        let was_mapped = std::mem::take(&mut self.was_mapped);
+        let is_known = |old: &Seen| {
+            let is_alike = (old.size, old.modified) == (size, modified);
+            if !is_blind && inode.stamp.is_same_file(&old.stamp) {
+                // Extending a file writes nothing.
+                is_alike || was_written || size > old.size
+            } else {
+                is_alike && inode.stamp.is_unchanged_since(&old.stamp)
+            }
+        };
+        match old.filter(|old| is_known(old) && !was_mapped) {
+            Some(old) if old.size == size => {}
+            Some(old) => self.due.push(blocks(&(old.size.min(size)..size))),
+            None => self.due.push(0..count(size)),
+        }
+        self.hashes.resize(count(size), UNKNOWN);
+        self.recurs = old.is_some() && (was_mapped || is_always_blind);
+    }
+
     /// Takes the hashes of the blocks from `first` on; returns the runs of those that differ.
-    fn update(&mut self, first: usize, hashes: impl Iterator<Item = u64>) -> Vec<Range<usize>> {
+    fn update(&mut self, first: usize, hashes: &[u64]) -> Vec<Range<usize>> {
         let mut runs = Vec::new();
         for (block, hash) in (first..).zip(hashes) {
-            if std::mem::replace(&mut self.hashes[block], hash) != hash {
+            if std::mem::replace(&mut self.hashes[block], *hash) != *hash {
                 runs.push(block..block + 1);
             }
         }
@@ -258,57 +338,3 @@ impl Object {
         runs
     }
 }
-
-pub(crate) fn hashes(seed: u64, bytes: &[u8]) -> impl Iterator<Item = u64> {
-    bytes
-        .chunks(BLOCK)
-        .map(move |block| XxHash3_64::oneshot_with_seed(seed, block).max(UNKNOWN + 1))
-}
-
-/// `None` if the file is shorter than `size` by now.
-fn read<'a>(
-    file: &File,
-    piece: &Range<usize>,
-    size: u64,
-    buffer: &'a mut [u8],
-) -> io::Result<Option<&'a [u8]>> {
-    let offset = (piece.start * BLOCK) as u64;
-    let bytes = &mut buffer[..(piece.len() * BLOCK).min(size.saturating_sub(offset) as usize)];
-    match file.read_exact_at(bytes, offset) {
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(None),
-        read => read.map(|()| Some(&*bytes)),
-    }
-}
-
-fn blocks(bytes: &Range<u64>) -> Range<usize> {
-    (bytes.start / BLOCK_BYTES) as usize..bytes.end.div_ceil(BLOCK_BYTES) as usize
-}
-
-/// Cuts at the borders of pieces.
-fn pieces(range: Range<usize>) -> impl Iterator<Item = Range<usize>> {
-    let step = PIECE_BYTES as usize / BLOCK;
-    (range.start / step..range.end.div_ceil(step))
-        .map(move |piece| range.start.max(piece * step)..range.end.min((piece + 1) * step))
-}
-
-/// In order, apart from each other, and below `end`.
-fn merged(mut ranges: Vec<Range<usize>>, end: usize) -> Vec<Range<usize>> {
-    ranges.iter_mut().for_each(|range| range.end = range.end.min(end));
-    ranges.retain(|range| !range.is_empty());
-    ranges.sort_unstable_by_key(|range| range.start);
-    ranges.dedup_by(|next, last| {
-        let touches = next.start <= last.end;
-        if touches {
-            last.end = last.end.max(next.end);
-        }
-        touches
-    });
-    ranges
-}
-
-const BLOCK: usize = BLOCK_BYTES as usize;
-
-/// The hash of a block of which the receiver may have anything.
-const UNKNOWN: u64 = 0;
-
-const CHECKED_BLOCKS: usize = 1024;

@@ -1,43 +1,89 @@
-//! Both ends of a stream of rounds.
+//! The primary's end of a stream of syncs.
 //!
-//! Owns: the order of frames. Does not know: what carries them; who may send.
-//! Invariant: the holder never takes its copy for younger than it is. It adds up durations, and
-//! compares no clocks.
+//! A stream begins with a greeting, in which the standby either resumes or reports the hashes of
+//! all it has. Each sync is then data, the tree, and a commit. A standby from an earlier release
+//! responds with `Welcome` instead of `Offer`, and is sent none of the newer frames.
 
+use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use base::Millis;
+use safefs::Root;
 
-use crate::frame::{Data, Frame, Head, State};
+use crate::blocks::BLOCK;
+use crate::frame::{Data, Frame, Head, Offer, Patch, State};
 use crate::round::now;
-use crate::{BLOCK_BYTES, Replica, Round, Scanner, Writers, bad};
+use crate::verify::Verification;
+use crate::walk::identity;
+use crate::{GroupError, Round, Scanner, Tree, Writers, bad, round_together};
 
-/// The home's end. It outlives its streams, so that a new one goes on without reading everything.
+/// It outlives its streams, so that a new stream can resume without reading everything.
 #[derive(Debug)]
 pub struct Sender {
     pub scanner: Scanner,
     head: Head,
-    /// The scanner's tree is that of the holder.
-    is_confirmed: bool,
+    /// The standby has exactly the scanner's tree and hashes.
+    pub(crate) is_confirmed: bool,
+    /// The standby understands the newer frames.
+    pub(crate) is_extended: bool,
+    /// The tree of the last sync on the present stream.
+    base: Option<Arc<Tree>>,
+    pub(crate) verification: Verification,
 }
 
 impl Sender {
     #[must_use]
     pub fn new(folder: PathBuf) -> Self {
-        Self { scanner: Scanner::new(folder), head: Head::default(), is_confirmed: false }
+        Self {
+            scanner: Scanner::new(folder),
+            head: Head::default(),
+            is_confirmed: false,
+            is_extended: false,
+            base: None,
+            verification: Verification::default(),
+        }
+    }
+
+    /// Has the next greeting compare all data on both sides instead of resuming.
+    pub fn start_over(&mut self) {
+        self.head.round = 0;
+        self.is_confirmed = false;
     }
 
     /// Begins a stream.
     pub fn greet<L: Read + Write>(&mut self, link: &mut L, volume: Head) -> io::Result<()> {
-        self.head = Head { seed: self.scanner.seed, round: self.head.round, ..volume };
-        if ask(link, &Frame::Rounds(self.head.clone()))? == Frame::Welcome(true) {
+        let directory = identity(&self.scanner.folder.metadata()?);
+        if directory != self.head.directory {
+            self.start_over();
+        }
+        let seed = self.scanner.seed;
+        self.head = Head { seed, round: self.head.round, is_extended: true, directory, ..volume };
+        self.base = None;
+        let (offer, is_extended) = match ask(link, &Frame::Rounds(self.head.clone()))? {
+            Frame::Offer(offer) => (offer, true),
+            Frame::Welcome(can_resume) => (Offer { can_resume, ..Offer::default() }, false),
+            _ => return Err(out_of_turn()),
+        };
+        self.is_extended = is_extended;
+        if !offer.can_resume || !offer.is_verified {
+            self.verification.restart();
+        }
+        if offer.can_resume {
             self.scanner.take_back();
             return Ok(());
         }
+        self.start_over();
         self.scanner.reset();
-        (self.head.seed, self.head.round, self.is_confirmed) = (self.scanner.seed, 0, false);
-        let (mut frame, mut told) = (ask(link, &Frame::Seed(self.head.seed))?, 0);
+        self.head.seed = self.scanner.seed;
+        if offer.wants_names {
+            let root = Root::open(&self.scanner.folder)?;
+            self.scanner.listing.refresh(&root, false, &mut || link.flush())?;
+            let tree = self.scanner.listing.tree()?;
+            Frame::Names(State { head: self.head.clone(), tree }).write(link)?;
+        }
+        let mut frame = ask(link, &Frame::Seed(self.head.seed))?;
+        let mut told = 0;
         while let Frame::Hashes(next) = &frame {
             self.scanner.learn(next.object, &next.hashes, &mut told)?;
             frame = Frame::read(link)?;
@@ -52,16 +98,7 @@ impl Sender {
         link: &mut L,
         writers: &mut dyn Writers,
     ) -> io::Result<Round> {
-        self.is_confirmed = false;
-        let round = self.scanner.round(writers, &mut |id, at, bytes| send(link, id, at, bytes))?;
-        let head =
-            Head { round: self.head.round + 1, moment_ms: round.moment.0, ..self.head.clone() };
-        done(&ask(link, &Frame::End(State { head, tree: self.scanner.tree().clone() }))?)?;
-        // In a frame of its own, which waits behind no data.
-        done(&ask(link, &Frame::Commit(now().0 - round.frozen_at.0))?)?;
-        self.scanner.confirm();
-        (self.head.round, self.is_confirmed) = (self.head.round + 1, true);
-        Ok(round)
+        Ok(sync_together(&mut [self], &mut [link], writers)?[0])
     }
 
     /// Reads the whole folder; `true` if the holder has confirmed every name and byte of it. An
@@ -69,11 +106,83 @@ impl Sender {
     pub fn has_sent_all(&mut self, proceed: &dyn Fn() -> io::Result<()>) -> io::Result<bool> {
         Ok(self.is_confirmed && self.scanner.is_all_confirmed(proceed)?)
     }
+
+    /// Turns the directory, which has been renamed to `source`, into a standby's copy in `dest`.
+    /// The copy takes over its files, so `source` must be deleted afterwards. It is accurate only
+    /// if [`Self::has_sent_all`] returned `true`.
+    pub fn into_copy(self, source: &Path, dest: &Path) -> io::Result<()> {
+        let head = Head { seed: 0, group_sync: 0, group: Vec::new(), ..self.head };
+        crate::seed::adopt(&State { head, tree: Tree::clone(&self.scanner.tree) }, source, dest)
+    }
+
+    fn end_frame(&self, head: &Head) -> io::Result<Frame> {
+        if self.scanner.listing.identity != head.directory {
+            // The standby has to see this in a greeting, where it can retain its copy.
+            let problem = "the volume's directory has been replaced";
+            return Err(io::Error::new(io::ErrorKind::ConnectionAborted, problem));
+        }
+        let tree = self.scanner.tree();
+        let base = self.base.as_ref().filter(|_| self.is_extended);
+        Ok(match base.and_then(|base| Patch::between(base, tree, head.clone())) {
+            Some(patch) => Frame::Patch(patch),
+            None => Frame::End(State { head: head.clone(), tree: tree.clone() }),
+        })
+    }
+}
+
+/// Syncs a group of volumes to one standby, each on its own stream, with one freeze. The standby
+/// commits all of them or none. After an error other than `ResourceBusy` all streams are useless.
+pub fn sync_together<L: Read + Write>(
+    senders: &mut [&mut Sender],
+    links: &mut [&mut L],
+    writers: &mut dyn Writers,
+) -> Result<Vec<Round>, GroupError> {
+    senders.iter_mut().for_each(|sender| sender.is_confirmed = false);
+    let mut scanners: Vec<_> = senders.iter_mut().map(|sender| &mut sender.scanner).collect();
+    let rounds = round_together(&mut scanners, writers, &mut |member, id, at, bytes| {
+        send(links[member], id, at, bytes)
+    })?;
+    let Some(&Round { frozen_at, moment, .. }) = rounds.first() else { return Ok(rounds) };
+    let mut shared = Head { moment_ms: moment.0, ..Head::default() };
+    if senders.len() > 1 {
+        shared.group = senders.iter().map(|sender| sender.head.id.clone()).collect();
+        shared.group_sync = RandomState::new().hash_one(moment.0).max(1);
+    }
+    for (member, sender) in senders.iter().enumerate() {
+        let head = Head {
+            round: sender.head.round + 1,
+            moment_ms: shared.moment_ms,
+            group_sync: shared.group_sync,
+            group: shared.group.clone(),
+            ..sender.head.clone()
+        };
+        let told = sender.end_frame(&head).and_then(|end| tell(links[member], &end));
+        told.map_err(GroupError::of(member))?;
+    }
+    await_all(links)?;
+    // In a frame of its own, which waits behind no data.
+    let commit = Frame::Commit(now().0 - frozen_at.0);
+    links.iter_mut().try_for_each(|link| tell(*link, &commit))?;
+    await_all(links)?;
+    for sender in senders {
+        sender.verification.note_sent(sender.scanner.confirm());
+        sender.head.round += 1;
+        sender.head.moment_ms = moment.0;
+        sender.base = Some(Arc::clone(&sender.scanner.tree));
+        sender.is_confirmed = true;
+    }
+    Ok(rounds)
+}
+
+fn await_all<L: Read>(links: &mut [&mut L]) -> Result<(), GroupError> {
+    for (member, link) in links.iter_mut().enumerate() {
+        Frame::read(*link).and_then(|frame| done(&frame)).map_err(GroupError::of(member))?;
+    }
+    Ok(())
 }
 
 /// Blocks of zeros travel as a number, and become holes.
 fn send(link: &mut dyn Write, object: u64, mut offset: u64, mut rest: &[u8]) -> io::Result<()> {
-    const BLOCK: usize = BLOCK_BYTES as usize;
     let is_zero = |block: &[u8]| *block == [0; BLOCK];
     while let Some(is_hole) = rest.chunks(BLOCK).next().map(is_zero) {
         let alike = rest.chunks(BLOCK).take_while(|block| is_zero(block) == is_hole);
@@ -81,58 +190,26 @@ fn send(link: &mut dyn Write, object: u64, mut offset: u64, mut rest: &[u8]) -> 
         let (bytes, zeros) =
             if is_hole { (Vec::new(), run.len() as u32) } else { (run.to_vec(), 0) };
         Frame::Data(Data { object, offset, bytes, zeros }).write(link)?;
-        (offset, rest) = (offset + run.len() as u64, after);
+        offset += run.len() as u64;
+        rest = after;
     }
     Ok(())
 }
 
-/// Answers the frame that began a stream.
-pub fn welcome<L: Read + Write>(link: &mut L, copy: &mut Replica, head: &Head) -> io::Result<()> {
-    let own = copy.head();
-    if head.round > 0 && own.seed == head.seed && own.round >= head.round {
-        return tell(link, &Frame::Welcome(true));
-    }
-    let Frame::Seed(seed) = ask(link, &Frame::Welcome(false))? else { return Err(out_of_turn()) };
-    copy.hash_all(seed, &mut |hashes| Frame::Hashes(hashes).write(link))?;
-    tell(link, &Frame::Done(()))
-}
-
-/// Takes one round. `accept` has to call [`Replica::commit`], or refuse; it gets the round's moment
-/// by this host's `CLOCK_BOOTTIME`, unless that was before the host began.
-pub fn receive_round<L: Read + Write>(
-    link: &mut L,
-    copy: &mut Replica,
-    accept: impl FnOnce(&mut Replica, &Head, Option<Millis>) -> io::Result<()>,
-) -> io::Result<()> {
-    let state = loop {
-        match Frame::read(link)? {
-            Frame::Data(data) => copy.add(data)?,
-            Frame::End(state) => break state,
-            _ => return Err(out_of_turn()),
-        }
-    };
-    copy.prepare(&state)?;
-    let asked = now();
-    let Frame::Commit(age) = ask(link, &Frame::Done(()))? else { return Err(out_of_turn()) };
-    accept(copy, &state.head, asked.0.checked_sub(age).map(Millis))?;
-    let told = tell(link, &Frame::Done(()));
-    copy.apply().and(told)
-}
-
-fn tell(link: &mut dyn Write, frame: &Frame) -> io::Result<()> {
+pub(crate) fn tell(link: &mut dyn Write, frame: &Frame) -> io::Result<()> {
     frame.write(link)?;
     link.flush()
 }
 
-fn ask<L: Read + Write>(link: &mut L, frame: &Frame) -> io::Result<Frame> {
+pub(crate) fn ask<L: Read + Write>(link: &mut L, frame: &Frame) -> io::Result<Frame> {
     tell(link, frame)?;
     Frame::read(link)
 }
 
-fn done(frame: &Frame) -> io::Result<()> {
+pub(crate) fn done(frame: &Frame) -> io::Result<()> {
     matches!(frame, Frame::Done(())).then_some(()).ok_or_else(out_of_turn)
 }
 
-fn out_of_turn() -> io::Error {
+pub(crate) fn out_of_turn() -> io::Error {
     bad("a frame out of turn")
 }

@@ -1,5 +1,8 @@
 //! Generated changes and faults: a copy is always the folder of its last committed round.
 
+mod listing;
+mod standby;
+
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt, symlink};
 use std::os::unix::net::UnixStream;
@@ -84,18 +87,25 @@ impl Pair {
         let ((mut ours, mut theirs), dir) = (UnixStream::pair()?, self.dir.path().join("copy"));
         let holder = std::thread::spawn(move || {
             let Frame::Rounds(head) = Frame::read(&mut theirs)? else { panic!("no greeting") };
-            let mut copy = Replica::open(&dir, &head)?;
-            welcome(&mut theirs, &mut copy, &head)?;
-            receive_round(&mut theirs, &mut copy, |copy, _, _| {
+            let mut copy = Replica::open(&dir, &head, Checksums::default())?;
+            let unused = dir.with_file_name("unused");
+            welcome(
+                &mut theirs,
+                &mut copy,
+                &head,
+                Reusable { directories: &[], scratch: &unused },
+            )?;
+            receive(&mut theirs, &mut copy, &unused)?;
+            commit_round(&mut theirs, &mut copy, |_| {
                 match fault {
-                    Fault::None | Fault::HomeRestarts => return copy.commit(),
+                    Fault::None | Fault::HomeRestarts => return Replica::commit(&dir),
                     Fault::HolderDiesBeforeCommit => {}
-                    Fault::HolderDiesAfterCommit => copy.commit()?,
+                    Fault::HolderDiesAfterCommit => Replica::commit(&dir)?,
                     Fault::HolderDiesWhileApplying => {
-                        copy.commit()?;
+                        Replica::commit(&dir)?;
                         let paths = ["state", "committed", "journal"].map(|name| dir.join(name));
                         let before = paths.map(|path| (fs::read(&path).unwrap(), path));
-                        copy.apply()?;
+                        Replica::open(&dir, &head, Checksums::default())?;
                         before.iter().try_for_each(|(bytes, path)| fs::write(path, bytes))?;
                     }
                 }
@@ -113,7 +123,10 @@ impl Pair {
             ["copy", "twin", "folder"].map(|name| self.dir.path().join(name));
         let copied = std::process::Command::new("cp").arg("-r").args([&copy, &twin]).status();
         assert!(copied.unwrap().success());
-        Replica::open(&twin, &Head::default()).unwrap().build(&folder).unwrap();
+        Replica::open(&twin, &Head::default(), Checksums::default())
+            .unwrap()
+            .build(&folder)
+            .unwrap();
         safefs::remove(&twin).unwrap();
         described(&folder)
     }

@@ -18,6 +18,7 @@ use nix::sys::time::TimeSpec;
 use safefs::{PATH_BYTES_MAX, Root};
 
 use crate::bad;
+use crate::error::about;
 
 /// The root first, each directory before its entries, and those in the order of their names.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -85,7 +86,7 @@ impl Entry {
         self.kind() == SFlag::S_IFDIR
     }
 
-    fn make(&self, parent: &OwnedFd, objects: &Path) -> io::Result<()> {
+    pub(crate) fn make(&self, parent: &OwnedFd, objects: &Path) -> io::Result<()> {
         let name = OsStr::from_bytes(&self.name);
         match self.kind() {
             // Not `create_dir`, which would accept a name that comes twice.
@@ -105,8 +106,11 @@ impl Entry {
     }
 
     /// The owner first: its change takes away setuid and capabilities.
-    fn dress(&self, fd: &OwnedFd) -> io::Result<()> {
+    pub(crate) fn dress(&self, fd: &OwnedFd) -> io::Result<()> {
         safefs::set_owner(fd, self.uid, self.gid)?;
+        if self.is_file() {
+            remove_attributes(fd)?;
+        }
         for Attribute { name, value } in &self.attributes {
             safefs::set_attribute(fd, name, value)?;
         }
@@ -157,6 +161,11 @@ impl Tree {
         files.map(|entry| (entry.object, entry.size)).collect()
     }
 
+    /// The inode number of the root.
+    pub(crate) fn root(&self) -> Option<u64> {
+        self.entries.first().map(|root| root.object)
+    }
+
     /// Makes the folder `dest` of hard links to the files in `objects`, which are synced already.
     pub fn build(&self, objects: &Path, dest: &Path) -> io::Result<()> {
         self.check()?;
@@ -197,8 +206,15 @@ impl Tree {
     }
 }
 
-pub(crate) fn about(path: &Path) -> impl Fn(io::Error) -> io::Error {
-    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+/// An object may have been part of a directory before, and still carry its attributes from then.
+fn remove_attributes(fd: &OwnedFd) -> io::Result<()> {
+    let prefixes: [&[u8]; 3] = [b"user.", b"trusted.", b"system.posix_acl_access"];
+    for name in safefs::attribute_names(fd)? {
+        if prefixes.iter().any(|prefix| name.starts_with(prefix)) {
+            xattr::remove_deref(safefs::fd_path(fd), OsStr::from_bytes(&name))?;
+        }
+    }
+    Ok(())
 }
 
 /// Syncs files of one file system.

@@ -99,6 +99,8 @@ fn decide_role(me: NodeId, volume: &Volume, found: Option<&Found>) -> Role {
     let folder = found.filter(|one| one.state == ReplicaState::Open).map(|one| one.generation);
     let (is_opening, is_current) =
         (volume.phase == VolumePhase::Opening, folder == Some(volume.generation));
+    let awaits_standby =
+        volume.policy().is_copied && volume.holder.is_none() && !volume.services.is_empty();
     match volume.home {
         _ if found.is_some_and(|one| one.generation > volume.generation) => Role::Wait,
         None => Role::Wait,
@@ -110,6 +112,10 @@ fn decide_role(me: NodeId, volume: &Volume, found: Option<&Found>) -> Role {
         _ if volume.holder == Some(me) => Role::Holder,
         // The copy here is the only one until the next holder has its own.
         _ if volume.is_leased() && !volume.holder_is_whole => Role::Wait,
+        // Right after a move or a failover the next standby may not be chosen yet.
+        _ if awaits_standby && found.is_some_and(|one| one.generation < volume.generation) => {
+            Role::Wait
+        }
         _ if found.is_some() => Role::DropCopy,
         _ => Role::Wait,
     }

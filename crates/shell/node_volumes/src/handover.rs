@@ -7,15 +7,19 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use copy::Replica;
+use copy::frame::Head;
+use copy::{Replica, Sender};
 use ports::Clock;
 use runtime::{ContainerRuntime, Volume};
 use safefs::remove;
+use types::last_copy::{self, Deletion, LastCopy, Permit};
 use types::{ArrivalKind, VolumeArrival, VolumeId};
 
 use crate::duty::Duty;
+use crate::holder::CHECK_BYTES;
 use crate::home::Source;
 use crate::slot::Found;
 use crate::{Node, lock};
@@ -29,11 +33,20 @@ impl Node {
         self.staged_dir(id).join(COPY)
     }
 
+    /// Where a copy's directory is built, next to its objects.
+    pub(crate) fn built_dir(&self, id: VolumeId) -> PathBuf {
+        self.staged_dir(id).join(ContainerRuntime::VOLUME_CONTENT)
+    }
+
     /// All data of the cluster's volumes on this node.
     pub(crate) fn survey(&self) -> BTreeMap<VolumeId, Found> {
         let _ = remove(&self.scratch_dir());
         let copies = fs::read_dir(self.copies_dir()).into_iter().flatten().flatten();
-        let copies = copies.filter_map(|dir| Replica::peek(&dir.path().join(COPY)).ok()?);
+        let copies: Vec<PathBuf> = copies.map(|dir| dir.path().join(COPY)).collect();
+        if let Err(error) = copy::finish_group_commits(&copies) {
+            tracing::warn!(%error, "cannot finish the last sync of a group of volumes");
+        }
+        let copies = copies.iter().filter_map(|dir| Replica::peek(dir).ok()?);
         let folders = self.runtime.volumes().into_iter().flatten();
         let folders = folders.filter_map(|volume| Some((volume.mark?.id, volume.name)));
         let found = |(id, name): (String, String)| {
@@ -66,16 +79,42 @@ impl Duty {
             let name = &duty.slot.name;
             duty.node.runtime.check_volume_idle(name)?;
             let absent = || io::Error::other("this node has no whole copy to open");
-            let mut volume = duty.build_copy()?.ok_or_else(absent)?;
+            let mut volume = duty.build_copy(|copy| duty.vet(copy))?.ok_or_else(absent)?;
             volume.mark = Some(duty.own_mark());
             duty.check()?;
             let staged = duty.node.staged_dir(duty.slot.id);
             let reason = "was in the way of the volume that came from another node";
             let kept = duty.node.runtime.replace_volume(&staged, volume, reason)?;
             tracing::info!(volume = name, generation = duty.volume.generation, kept, "copy opened");
+            duty.forget_copy();
             duty.unlink_objects(name)
         })
         .await
+    }
+
+    /// Deals with damage in a copy that is about to be promoted.
+    fn vet(&self, copy: &mut Replica) -> io::Result<()> {
+        let is_move = self.volume.arrival.is_some_and(|one| one.kind == ArrivalKind::Move);
+        if is_move && !copy.is_built() {
+            // The primary is from an earlier release and asked for no proof, or this node has
+            // restarted since.
+            let began = Instant::now();
+            copy.rewind();
+            while !copy.check_alone(CHECK_BYTES)? && began.elapsed() < LAST_CHECK_MAX {
+                self.check()?;
+            }
+        }
+        match copy.checksums().damaged_blocks() {
+            0 => Ok(()),
+            blocks if is_move => Err(io::Error::other(format!(
+                "the copy has {blocks} damaged blocks; check this node's disk"
+            ))),
+            // The managers fail over to a damaged copy only if a user has accepted the loss.
+            blocks => {
+                tracing::error!(volume = self.slot.name, blocks, "promoting a damaged copy");
+                copy.fill_gaps()
+            }
+        }
     }
 
     /// Deals with the folder of a generation that has ended.
@@ -87,72 +126,155 @@ impl Duty {
         let is_next =
             |one: &VolumeArrival| one.from == self.node.id && next == Some(self.volume.generation);
         let sender = source.take();
-        let reason = match self.volume.arrival.filter(is_next) {
-            Some(VolumeArrival { kind: ArrivalKind::Move, .. }) => {
-                match sender.map(|mut sender| sender.has_sent_all(&|| self.check_running())) {
-                    Some(Ok(true)) => None,
-                    Some(Ok(false)) => Some("differs from the data that was moved".into()),
-                    _ => Some("was moved, and could not be compared afterwards".into()),
-                }
-            }
+        let verdict = match self.volume.arrival.filter(is_next) {
+            Some(VolumeArrival { kind: ArrivalKind::Move, .. }) => self.judge_move(sender),
             Some(VolumeArrival { copy_of: Some(at), .. }) => {
-                Some(format!("was replaced by the copy of {at}"))
+                Err(format!("was replaced by the copy of {at}"))
             }
-            _ => Some("was replaced while this node was away".into()),
+            _ => Err("was replaced while this node was away".into()),
         };
         runtime.check_volume_idle(name)?;
-        if let Some(reason) = reason {
-            let kept = runtime.keep_volume(name, &reason)?;
-            tracing::warn!(
-                volume = name,
-                kept,
-                reason,
-                "a volume's data is kept under another name"
-            );
-        } else {
-            self.discard(&runtime.volumes_dir().join(name))?;
-            tracing::info!(volume = name, "volume has moved away");
+        match verdict {
+            Ok((permit, sender)) => {
+                self.recycle(permit, sender)?;
+                tracing::info!(volume = name, "volume has moved away");
+            }
+            Err(reason) => {
+                let kept = runtime.keep_volume(name, &reason)?;
+                let message = "a volume's data is kept under another name";
+                tracing::warn!(volume = name, kept, reason, "{message}");
+            }
         }
         let mut status = self.slot.status();
         (status.copied_at, status.round) = (None, None);
         Ok(())
     }
 
+    /// Decides whether the directory that a move left behind may go. The error is the reason for
+    /// retaining it.
+    fn judge_move(&self, sender: Option<Sender>) -> Result<(Permit, Sender), String> {
+        const UNKNOWN: &str = "was moved, and could not be compared afterwards";
+        let mut sender = sender.ok_or(UNKNOWN)?;
+        if self.node.runtime.has_own_disk(&self.slot.name) {
+            return Err("was moved, and has a disk of its own".into());
+        }
+        let is_verified = sender.is_proven();
+        let is_unchanged = sender.has_sent_all(&|| self.check_running()).or(Err(UNKNOWN))?;
+        match last_copy::check(Deletion::FormerPrimary { is_unchanged, is_verified }) {
+            Ok(permit) => Ok((permit, sender)),
+            Err(LastCopy::Changed) => Err("differs from the data that was moved".into()),
+            Err(_) => Err("was moved to a node that did not verify its copy".into()),
+        }
+    }
+
+    /// Deletes a directory that has moved away. If the volume is replicated, its files become a
+    /// copy instead, because this node may well be the next standby.
+    fn recycle(&self, permit: Permit, sender: Sender) -> io::Result<()> {
+        let dir = self.node.runtime.volumes_dir().join(&self.slot.name);
+        let Some(trash) = self.move_to_trash(permit, &dir)? else { return Ok(()) };
+        if self.volume.policy().is_copied {
+            let adopt = || {
+                let staged = self.scratch("recycled")?;
+                let content = trash.join(ContainerRuntime::VOLUME_CONTENT);
+                let adopted = sender.into_copy(&content, &staged.join(COPY)).and_then(|()| {
+                    // The directory must never come back after a crash and share these files.
+                    fs::File::open(self.node.runtime.volumes_dir())?.sync_all()?;
+                    fs::create_dir_all(self.node.copies_dir())?;
+                    fs::rename(&staged, self.node.staged_dir(self.slot.id))?;
+                    fs::File::open(self.node.copies_dir())?.sync_all()
+                });
+                remove(&staged).and(adopted)
+            };
+            if let Err(error) = adopt() {
+                tracing::info!(volume = self.slot.name, %error, "cannot reuse the moved files");
+            }
+        }
+        remove(&trash)
+    }
+
     /// Deals with a copy that is wanted no more.
     pub(crate) fn drop_copy(&self) -> io::Result<()> {
-        let own = self.slot.status().found.as_ref().map(|found| found.generation);
-        let behind = self.volume.generation.saturating_sub(own.unwrap_or(0));
-        let has_data = self.volume.arrival.is_some_and(|one| one.kind != ArrivalKind::Empty);
-        self.slot.status().copied_at = None;
-        match behind {
-            0 => self.discard(&self.node.staged_dir(self.slot.id)),
-            1 if has_data => self.discard(&self.node.staged_dir(self.slot.id)),
+        let generation = self.slot.status().found.as_ref().map_or(0, |found| found.generation);
+        let deletion =
+            Deletion::FormerStandby { volume: &self.volume, node: self.node.id, generation };
+        match last_copy::check(deletion) {
+            Ok(permit) => self.discard_copy(permit),
             // The volume may have begun anew, empty, while this node was away.
-            _ => self.keep_copy("was the copy of an earlier generation"),
+            Err(_) => self.keep_copy("was the copy of an earlier generation"),
         }
     }
 
     /// Makes a kept volume of a whole copy, and removes any other.
     pub(crate) fn keep_copy(&self, reason: &str) -> io::Result<()> {
+        let mut reason = reason.to_owned();
+        let built = self.build_copy(|copy| {
+            copy.fill_gaps()?;
+            if copy.checksums().damaged_blocks() > 0 {
+                reason.push_str(", and is damaged");
+            }
+            Ok(())
+        });
+        let Some(volume) = built? else {
+            let permit = last_copy::check(Deletion::IncompleteCopy).map_err(io::Error::other)?;
+            return self.discard_copy(permit);
+        };
         let staged = self.node.staged_dir(self.slot.id);
-        let Some(volume) = self.build_copy()? else { return self.discard(&staged) };
-        let kept = self.node.runtime.keep_folder(&staged, volume, reason)?;
-        self.slot.status().copied_at = None;
+        let kept = self.node.runtime.keep_folder(&staged, volume, &reason)?;
+        self.forget_copy();
         tracing::warn!(volume = self.slot.name, kept, reason, "a copy is kept as a volume");
         self.unlink_objects(&kept)
     }
 
     /// Makes the folder of a whole copy beside its objects, and returns its record.
-    fn build_copy(&self) -> io::Result<Option<Volume>> {
+    fn build_copy(
+        &self,
+        vet: impl FnOnce(&mut Replica) -> io::Result<()>,
+    ) -> io::Result<Option<Volume>> {
         let dir = self.node.copy_dir(self.slot.id);
         let Some(head) = Replica::peek(&dir)?.filter(|head| head.round > 0) else {
             return Ok(None);
         };
-        Replica::open(&dir, &head)?.build(&dir.with_file_name(ContainerRuntime::VOLUME_CONTENT))?;
+        let dest = self.node.built_dir(self.slot.id);
+        self.with_copy(&head, |copy| vet(copy).and_then(|()| copy.build(&dest)))?;
         let mut volume = Volume::default();
         (volume.name, volume.labels) = (self.slot.name.clone(), head.labels);
         volume.created_at_ms = head.created_at_ms;
         Ok(Some(volume))
+    }
+
+    /// Opens the copy, or starts one of `volume`, and keeps its checksums for the next time.
+    pub(crate) fn with_copy<T>(
+        &self,
+        volume: &Head,
+        work: impl FnOnce(&mut Replica) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let sums = std::mem::take(&mut *lock(&self.slot.checksums));
+        let mut copy = Replica::open(&self.node.copy_dir(self.slot.id), volume, sums)?;
+        let result = work(&mut copy);
+        self.report_scrub(&copy);
+        *lock(&self.slot.checksums) = copy.close();
+        result
+    }
+
+    fn forget_copy(&self) {
+        std::mem::take(&mut *lock(&self.slot.checksums));
+        let mut status = self.slot.status();
+        status.copied_at = None;
+        status.verified_at = None;
+        status.damaged_blocks = 0;
+    }
+
+    /// The directories of the volume's retained versions on this node, the latest first.
+    pub(crate) fn retained_directories(&self) -> Vec<PathBuf> {
+        let runtime = &self.node.runtime;
+        let is_version = |volume: &Volume| {
+            let stem = volume.name.rsplit_once(".kept-").map(|(stem, _)| stem);
+            stem == Some(&self.slot.name) && volume.kept.is_some() && volume.options.is_empty()
+        };
+        let versions = runtime.volumes().into_iter().flatten().filter(is_version);
+        let mut names: Vec<String> = versions.map(|volume| volume.name).collect();
+        names.sort();
+        names.iter().rev().take(RETAINED_MAX).map(|name| runtime.volume_path(name)).collect()
     }
 
     /// Takes away the second names of the files of a volume that was a copy.
@@ -160,14 +282,19 @@ impl Duty {
         remove(&self.node.runtime.volumes_dir().join(volume).join(COPY))
     }
 
-    /// By a rename first, so that no half of it is ever taken for the whole.
-    fn discard(&self, dir: &Path) -> io::Result<()> {
+    fn discard_copy(&self, permit: Permit) -> io::Result<()> {
+        let trash = self.move_to_trash(permit, &self.node.staged_dir(self.slot.id))?;
+        self.forget_copy();
+        trash.map_or(Ok(()), |trash| remove(&trash))
+    }
+
+    /// Every deletion begins with this rename, so that no half is ever taken for the whole.
+    fn move_to_trash(&self, _: Permit, dir: &Path) -> io::Result<Option<PathBuf>> {
         if !dir.exists() {
-            return Ok(());
+            return Ok(None);
         }
         let trash = self.scratch("trash")?;
-        fs::rename(dir, &trash)?;
-        remove(&trash)
+        fs::rename(dir, &trash).map(|()| Some(trash))
     }
 
     /// An empty folder on the file system of volumes.
@@ -186,3 +313,9 @@ impl Duty {
 
 /// The folder with a copy's objects.
 const COPY: &str = ".copy";
+
+/// The retained volumes that a new copy looks in for its files.
+const RETAINED_MAX: usize = 3;
+
+/// The task is down during this check.
+const LAST_CHECK_MAX: Duration = Duration::from_secs(10);

@@ -5,20 +5,23 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use base::Millis;
 use copy::frame::{Frame, Head};
-use copy::{Replica, receive_round, welcome};
+use copy::{Received, Replica, Reusable, commit_round, is_other_directory, receive, welcome};
 use ports::peers::PeerStream;
 use ports::volumes::Word;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
+use types::last_copy::{self, Deletion};
 use types::{NodeId, ReplicaState, VolumeId};
 
+use crate::commit::Prepared;
 use crate::duty::Duty;
 use crate::link::{Link, ended, within};
 use crate::slot::Found;
-use crate::{Node, lock, now};
+use crate::{Node, TICK, lock, now};
 
 /// A stream of rounds, after its first frame.
 pub(crate) struct Arrived {
@@ -88,49 +91,165 @@ impl Duty {
             self.slot.set_found(self.volume.generation, ReplicaState::Partial);
         }
         self.node.publish();
-        while let Ok(Some(arrived)) = self.during(streams.recv()).await {
-            match self.blocking(|duty| duty.take_rounds(arrived)).await {
-                Err(error) if error.kind() != io::ErrorKind::ConnectionAborted => {
-                    self.complain(&io::Error::other(format!("the copy: {error}"))).await;
+        let mut checked_silence = None;
+        loop {
+            let taken = match self.during(tokio::time::timeout(TICK, streams.recv())).await {
+                Ok(Ok(Some(arrived))) => self.serve_stream(arrived).await,
+                Ok(Err(_)) => Ok(()),
+                Ok(Ok(None)) | Err(_) => return,
+            };
+            self.complain_of_copy(taken).await;
+            // A failover may follow, and the managers have to know whether the copy is intact.
+            if let Some(since) = self.silent_since().filter(|at| checked_silence != Some(*at)) {
+                checked_silence = Some(since);
+                let checked = self.blocking(move |duty| duty.check_during_silence(since)).await;
+                self.complain_of_copy(checked).await;
+            }
+        }
+    }
+
+    async fn complain_of_copy(&self, result: io::Result<()>) {
+        if let Some(error) = result.err().filter(|e| e.kind() != io::ErrorKind::ConnectionAborted) {
+            self.complain(&io::Error::other(format!("the copy: {error}"))).await;
+        }
+    }
+
+    /// When the primary was last heard, if that was long ago and there is a copy to promote.
+    fn silent_since(&self) -> Option<Millis> {
+        let status = self.slot.status();
+        status.found.as_ref()?.copy_of?;
+        status.home_heard_at.filter(|at| now().0.saturating_sub(at.0) > SUSPICIOUS_SILENCE.0)
+    }
+
+    fn check_during_silence(&self, since: Millis) -> io::Result<()> {
+        let Some(head) = Replica::peek(&self.node.copy_dir(self.slot.id))? else {
+            self.slot.set_found(self.volume.generation, ReplicaState::Partial);
+            return Ok(());
+        };
+        self.with_copy(&head, |copy| {
+            copy.rewind();
+            while self.check().is_ok() && self.silent_since() == Some(since) {
+                let is_finished = copy.check_alone(CHECK_BYTES)?;
+                self.report_scrub(copy);
+                if is_finished {
+                    break;
                 }
-                _ => {}
+            }
+            Ok(())
+        })
+    }
+
+    async fn serve_stream(&self, arrived: Arrived) -> io::Result<()> {
+        let mut work = std::pin::pin!(self.blocking(|duty| duty.take_rounds(arrived)));
+        loop {
+            match tokio::time::timeout(TICK, &mut work).await {
+                Ok(taken) => return taken,
+                // The stream of a primary that has lost power stays open.
+                Err(_) if self.silent_since().is_some() => self.slot.breaks.send_replace(()),
+                Err(_) => {}
             }
         }
     }
 
     fn take_rounds(&self, Arrived { home, head, stream, breaks }: Arrived) -> io::Result<()> {
-        let give_word = || self.slot.give_word(self.node.id, home, head.generation);
-        let volume = |head: &Head| Head { seed: 0, round: 0, moment_ms: 0, ..head.clone() };
-        give_word()?;
-        let dir = self.node.copy_dir(self.slot.id);
-        if Replica::peek(&dir)?.is_some_and(|own| own.created_at_ms != head.created_at_ms) {
-            // Rounds of the new volume would wipe out the last that is left of the old one.
+        self.slot.give_word(self.node.id, home, head.generation)?;
+        if head.name != self.slot.name {
+            return Err(ended("a stream of another volume"));
+        }
+        let own = Replica::peek(&self.node.copy_dir(self.slot.id))?;
+        let is_same_volume = own.is_none_or(|own| own.created_at_ms == head.created_at_ms);
+        if last_copy::check(Deletion::Sync { is_same_volume }).is_err() {
+            // Syncs of the new volume would wipe out the last that is left of the old one.
             self.keep_copy("was the copy of a volume that has been made anew")?;
-            self.slot.set_found(head.generation, ReplicaState::Partial);
         }
-        let (mut link, mut copy) = (Link::new(stream, self, breaks), Replica::open(&dir, &head)?);
-        let mut taken = welcome(&mut link, &mut copy, &head);
-        while taken.is_ok() {
-            taken = receive_round(&mut link, &mut copy, |copy, round, copied_at| {
-                if volume(round) != volume(&head) || head.name != self.slot.name {
-                    return Err(ended("a round of another volume"));
-                }
-                give_word()?;
-                copy.commit()?;
-                let mut status = self.slot.status();
-                status.found = Some(Found::copy(&head.name, round));
-                (status.copied_at, status.problem) = (copied_at, None);
-                drop(status);
-                self.node.publish();
-                give_word()
-            });
+        let mut link = Link::new(stream, self, breaks);
+        let taken = self.with_copy(&head, |copy| {
+            self.slot.status().found = Some(Found::copy(&head.name, copy.head()));
+            let taken = self.take_into(copy, &mut link, home, &head);
+            if taken.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
+                copy.abandon()?;
+            }
+            taken
+        });
+        let is_same_volume = !taken.as_ref().is_err_and(is_other_directory);
+        if last_copy::check(Deletion::Sync { is_same_volume }).is_ok() {
+            return taken;
         }
-        if taken.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
-            copy.abandon()?;
+        // The primary opens a new stream, which starts a new copy.
+        self.keep_copy("was the copy from before the primary's directory was replaced")?;
+        self.slot.set_found(head.generation, ReplicaState::Partial);
+        self.node.publish();
+        Ok(())
+    }
+
+    /// Returns only with the error that ended the stream.
+    fn take_into(
+        &self,
+        copy: &mut Replica,
+        link: &mut Link,
+        primary: NodeId,
+        head: &Head,
+    ) -> io::Result<()> {
+        copy.check_same_directory(head, None)?;
+        let directories = self.retained_directories();
+        let scratch = self.node.scratch_dir().join(format!("{}-renumbered", self.slot.id));
+        welcome(link, copy, head, Reusable { directories: &directories, scratch: &scratch })?;
+        let dest = self.node.built_dir(self.slot.id);
+        loop {
+            let received = receive(link, copy, &dest);
+            self.report_scrub(copy);
+            let Received::Prepared(round) = received? else { continue };
+            if round.volume() != head.volume() {
+                return Err(ended("a round of another volume"));
+            }
+            let prepared = Prepared::new(&self.node, &self.slot, primary, round);
+            commit_round(link, copy, move |copied_at| prepared.commit(copied_at))?;
+            self.report_scrub(copy);
+            if !head.is_extended {
+                self.scrub_alone(copy)?;
+            }
         }
-        taken
+    }
+
+    /// Scrubs for a primary of an earlier release, which repairs damage on its next stream.
+    fn scrub_alone(&self, copy: &mut Replica) -> io::Result<()> {
+        let began = Instant::now();
+        while !copy.check_alone(CHECK_BYTES)?
+            && copy.checksums().verified_at().is_none()
+            && began.elapsed() < TICK / 2
+        {}
+        self.report_scrub(copy);
+        match copy.checksums().damaged_blocks() {
+            0 => Ok(()),
+            _ => Err(ended("the copy is damaged")),
+        }
+    }
+
+    pub(crate) fn report_scrub(&self, copy: &Replica) {
+        let damaged = copy.checksums().damaged_blocks();
+        let mut status = self.slot.status();
+        status.verified_at = copy.checksums().verified_at();
+        let before = std::mem::replace(&mut status.damaged_blocks, damaged);
+        drop(status);
+        if damaged > 0 && before == 0 {
+            let volume = &self.slot.name;
+            tracing::error!(
+                volume,
+                blocks = damaged,
+                "the copy is damaged; check this node's disk"
+            );
+        }
+        if damaged != before {
+            self.node.publish();
+        }
     }
 }
+
+/// Leaves most of the primary's lease for checking the copy.
+const SUSPICIOUS_SILENCE: Millis = Millis::from_secs(6);
+
+/// Checked between two looks at the order.
+pub(crate) const CHECK_BYTES: u64 = 16 * 1024 * 1024;
 
 const GREETING_LIMIT: Duration = Duration::from_secs(5);
 

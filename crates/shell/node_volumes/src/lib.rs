@@ -2,17 +2,20 @@
 //!
 //! Owns: a loop for each volume, which brings the disk to what the volume's record says.
 //! Does not know: managers, or how streams reach other nodes.
-//! Invariant: a volume's folder is deleted only after a move, when every byte of it has been
-//! compared with what the new home confirmed. In all other cases it is renamed and kept.
+//! Invariant: a volume's folder is deleted only after a move, when the new primary has read all
+//! of it back and the hashes agree. In all other cases it is renamed and retained.
 
+mod commit;
 mod directory;
 mod duty;
+mod group;
 mod handover;
 mod holder;
 mod home;
 mod jobs;
 mod link;
 mod report;
+mod schedule;
 mod shutdown;
 mod slot;
 
@@ -41,6 +44,7 @@ struct Node {
     report: watch::Sender<Option<NodeVolumes>>,
     answers: watch::Sender<BTreeMap<VolumeId, HolderAnswer>>,
     slots: Mutex<BTreeMap<VolumeId, Arc<Slot>>>,
+    commits: commit::Commits,
     /// Of local volumes, as last measured.
     sizes: Mutex<BTreeMap<String, u64>>,
     health: Mutex<report::Health>,
@@ -56,8 +60,17 @@ struct Loops {
 /// Follows the orders until they close.
 pub async fn keep(runtime: ContainerRuntime, links: VolumeLinks) {
     let VolumeLinks { node: id, mut orders, report, answers, open, mut incoming, stop } = links;
-    let (slots, sizes, health) = Default::default();
-    let node = Arc::new(Node { id, runtime, open, report, answers, slots, sizes, health });
+    let node = Arc::new(Node {
+        id,
+        runtime,
+        open,
+        report,
+        answers,
+        slots: Mutex::default(),
+        commits: Mutex::default(),
+        sizes: Mutex::default(),
+        health: Mutex::default(),
+    });
     let mut loops =
         Loops { node: Arc::clone(&node), orders: BTreeMap::new(), running: JoinSet::new() };
     let own = Arc::clone(&node);

@@ -8,11 +8,12 @@ use std::fmt::Display;
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
-use copy::{Changes, Writers};
+use copy::{Changes, Touched, Writers};
 use ports::peers::PeerStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use types::NodeId;
 
 use crate::duty::Duty;
 
@@ -40,6 +41,13 @@ impl Link {
     pub(crate) fn new(stream: PeerStream, duty: &Duty, breaks: watch::Receiver<()>) -> Self {
         let stream = BufStream::with_capacity(BUFFER_BYTES, BUFFER_BYTES, stream);
         Self { stream, duty: duty.clone(), breaks }
+    }
+
+    /// Opens a stream to the standby.
+    pub(crate) fn open(duty: &Duty, standby: NodeId) -> io::Result<Self> {
+        let opened =
+            Handle::current().block_on(duty.during(async { (duty.node.open)(standby).await }));
+        Ok(Self::new(opened?.map_err(ended)?, duty, duty.slot.breaks.subscribe()))
     }
 
     fn wait<T>(
@@ -78,6 +86,14 @@ impl Write for Link {
 impl Writers for OnDuty<'_> {
     fn freeze(&mut self) -> io::Result<Changes> {
         self.0.check().and_then(|()| self.1.freeze())
+    }
+
+    fn changes_of(&mut self, member: usize) -> io::Result<Changes> {
+        self.1.changes_of(member)
+    }
+
+    fn touched(&mut self, member: usize) -> Touched {
+        self.1.touched(member)
     }
 
     fn proceed(&mut self) -> io::Result<()> {

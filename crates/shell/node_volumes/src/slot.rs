@@ -5,15 +5,16 @@
 //! decision to open the copy.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use base::{Millis, Timestamp};
-use copy::Round;
 use copy::frame::Head;
+use copy::{Checksums, Round};
 use ports::volumes::{VolumeOrder, Word};
 use tokio::sync::{mpsc, watch};
 use types::{JobOutcome, NodeId, ReplicaState, VolumeId};
 
+use crate::group::Member;
 use crate::holder::Arrived;
 use crate::link::ended;
 use crate::{lock, now};
@@ -30,6 +31,10 @@ pub(crate) struct Slot {
     pub(crate) sync_now: watch::Sender<()>,
     /// Held during a round, and while the folder or its record is replaced.
     pub(crate) folder: Mutex<()>,
+    /// On the primary: the volume's part in its group's syncs.
+    pub(crate) member: Mutex<Weak<Member>>,
+    /// On the standby: what is known about the copy while it is closed.
+    pub(crate) checksums: Mutex<Checksums>,
     status: Mutex<Status>,
 }
 
@@ -103,9 +108,20 @@ impl Slot {
             verified_at: None,
             damaged_blocks: 0,
         });
-        let ((streams, arrived), (breaks, folder)) = (mpsc::channel(1), Default::default());
-        let sync_now = watch::Sender::default();
-        (Arc::new(Self { id, name, orders, streams, breaks, sync_now, folder, status }), arrived)
+        let (streams, arrived) = mpsc::channel(1);
+        let slot = Self {
+            id,
+            name,
+            orders,
+            streams,
+            breaks: watch::Sender::default(),
+            sync_now: watch::Sender::default(),
+            folder: Mutex::default(),
+            member: Mutex::default(),
+            checksums: Mutex::default(),
+            status,
+        };
+        (Arc::new(slot), arrived)
     }
 
     pub(crate) fn status(&self) -> MutexGuard<'_, Status> {

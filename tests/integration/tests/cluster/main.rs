@@ -60,6 +60,7 @@ mod unknown_image;
 mod volume_data;
 mod volume_failover;
 mod volume_places;
+mod volume_sync;
 mod waits;
 mod worker_cut_off;
 mod worker_images;

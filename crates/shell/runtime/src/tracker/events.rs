@@ -14,11 +14,25 @@ use super::{Event, number};
 pub(super) struct Wanted {
     pub(super) name: &'static str,
     inode: &'static str,
-    /// Fields of the offset and the length; `None`: anything of the file may have changed.
-    range: Option<[&'static str; 2]>,
+    meaning: Meaning,
+    /// The fields of the offset and the length, as far as the meaning needs them.
+    fields: [Option<&'static str>; 2],
     pub(super) need: Need,
     /// Further condition on its fields.
     pub(super) filter: &'static str,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Meaning {
+    /// The range has changed. Without a length it extends to the end of the file.
+    Written,
+    /// A step of a write whose end this kernel does not report.
+    Begun,
+    DirectBegun,
+    DirectEnded,
+    Truncated,
+    /// The offset counts blocks of the file system.
+    Cut,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,15 +42,17 @@ pub(super) enum Need {
     IfThere,
     /// On kernels that lack this other one.
     Without(&'static str),
+    /// On kernels that have this other one.
+    With(&'static str),
 }
 
 /// An event as this kernel writes it.
 #[derive(Debug)]
 pub(super) struct Layout {
     pub(super) id: u64,
-    name: &'static str,
+    meaning: Meaning,
     inode: (usize, usize),
-    range: Option<[(usize, usize); 2]>,
+    fields: [Option<(usize, usize)>; 2],
 }
 
 pub(super) fn of_file_system(folder: &Path) -> io::Result<Vec<Wanted>> {
@@ -50,25 +66,28 @@ pub(super) fn of_file_system(folder: &Path) -> io::Result<Vec<Wanted>> {
 impl Layout {
     /// Reads an event's file `format`.
     pub(super) fn parse(wanted: &Wanted, format: &str) -> Option<Self> {
-        let range = match wanted.range {
-            Some([offset, length]) => Some([field(format, offset)?, field(format, length)?]),
-            None => None,
-        };
+        let place =
+            |name: Option<&str>| name.map_or(Some(None), |name| field(format, name).map(Some));
+        let fields = [place(wanted.fields[0])?, place(wanted.fields[1])?];
         let id = format.lines().find_map(|line| line.strip_prefix("ID: "))?.parse().ok()?;
-        Some(Self { id, name: wanted.name, inode: field(format, wanted.inode)?, range })
+        Some(Self { id, meaning: wanted.meaning, inode: field(format, wanted.inode)?, fields })
     }
 
     pub(super) fn read(&self, record: &[u8]) -> Option<Event> {
         let inode = number(record, self.inode)?;
-        let Some([offset, length]) = self.range else {
-            return Some(Event::Written(inode, 0..u64::MAX));
-        };
-        let (offset, length) = (number(record, offset)?, number(record, length)?);
-        Some(match self.name {
+        let offset = self.fields[0].map_or(Some(0), |place| number(record, place))?;
+        let length = self.fields[1].map_or(Some(u64::MAX), |place| number(record, place))?;
+        let range = offset..offset.saturating_add(length);
+        Some(match self.meaning {
+            Meaning::Written => Event::Written(inode, range),
+            Meaning::Begun => Event::Begun(inode, range),
+            Meaning::DirectBegun => Event::DirectBegun(inode, range),
             // The position has moved on by then.
-            DIRECT_END => Event::Written(inode, offset.saturating_sub(length)..offset),
-            DIRECT_STEP => Event::Begun(inode, offset..offset.saturating_add(length)),
-            _ => Event::Written(inode, offset..offset.saturating_add(length)),
+            Meaning::DirectEnded => {
+                Event::DirectEnded(inode, offset.saturating_sub(length)..offset)
+            }
+            Meaning::Truncated => Event::Truncated(inode),
+            Meaning::Cut => Event::Cut(inode, offset),
         })
     }
 }
@@ -81,11 +100,16 @@ pub(super) fn field(format: &str, name: &str) -> Option<(usize, usize)> {
 }
 
 const fn whole(name: &'static str) -> Wanted {
-    Wanted { name, inode: "ino", range: None, need: Need::Always, filter: "" }
+    let meaning = Meaning::Written;
+    Wanted { name, inode: "ino", meaning, fields: [None; 2], need: Need::Always, filter: "" }
+}
+
+const fn tail(name: &'static str, offset: &'static str) -> Wanted {
+    Wanted { fields: [Some(offset), None], ..whole(name) }
 }
 
 const fn part(name: &'static str, offset: &'static str, length: &'static str) -> Wanted {
-    Wanted { range: Some([offset, length]), ..whole(name) }
+    Wanted { fields: [Some(offset), Some(length)], ..whole(name) }
 }
 
 /// The ends of writes: they hold also for a writer on the host, which is not frozen.
@@ -96,14 +120,21 @@ const EXT4: &[Wanted] = &[
     part("ext4/ext4_fallocate_enter", "offset", "len"),
     part("ext4/ext4_punch_hole", "offset", "len"),
     part("ext4/ext4_zero_range", "offset", "len"),
-    whole("ext4/ext4_truncate_enter"),
+    // The truncation does not say where it cuts, but it drops all cached extents from there on.
+    Wanted { meaning: Meaning::Truncated, ..whole("ext4/ext4_truncate_enter") },
+    Wanted {
+        meaning: Meaning::Cut,
+        need: Need::IfThere,
+        filter: " && len > 2147483647",
+        ..tail("ext4/ext4_es_remove_extent", "lblk")
+    },
     whole("ext4/ext4_collapse_range"),
     whole("ext4/ext4_insert_range"),
 ];
 
 const XFS: &[Wanted] = &[
     part("xfs/xfs_file_buffered_write", "offset", "count"),
-    whole("xfs/xfs_setattr"),
+    tail("xfs/xfs_itruncate_extents_start", "new_size"),
     whole("xfs/xfs_free_file_space"),
     whole("xfs/xfs_collapse_file_space"),
     whole("xfs/xfs_insert_file_space"),
@@ -113,12 +144,23 @@ const XFS: &[Wanted] = &[
     Wanted { inode: "ip2_ino", need: Need::IfThere, ..whole("xfs/xfs_exchrange_mappings") },
 ];
 
-/// Both ends, because a disk goes on writing for a frozen program. They do not tell reads apart.
+/// Both ends, because a disk goes on writing for a frozen program. Only the steps tell writes from
+/// reads: their flags are `IOMAP_WRITE` (1) and `IOMAP_DIRECT` (16).
 const DIRECT: &[Wanted] = &[
-    Wanted { need: Need::IfThere, ..part("iomap/iomap_dio_rw_begin", "pos", "count") },
-    Wanted { need: Need::IfThere, filter: " && ret > 0", ..part(DIRECT_END, "pos", "ret") },
-    // The flag is IOMAP_WRITE.
     Wanted {
+        meaning: Meaning::DirectBegun,
+        need: Need::With(DIRECT_END),
+        filter: " && flags & 1 && flags & 16",
+        ..part(DIRECT_STEP, "pos", "length")
+    },
+    Wanted {
+        meaning: Meaning::DirectEnded,
+        need: Need::IfThere,
+        filter: " && ret > 0",
+        ..part(DIRECT_END, "pos", "ret")
+    },
+    Wanted {
+        meaning: Meaning::Begun,
         need: Need::Without(DIRECT_END),
         filter: " && flags & 1",
         ..part(DIRECT_STEP, "pos", "length")

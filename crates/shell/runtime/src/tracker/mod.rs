@@ -4,24 +4,29 @@
 //! Does not know: volumes; which inode is which file.
 //! Invariant: a reader gets every write since its last turn, or is told that they are not known.
 
+mod direct;
 mod events;
 mod maps;
+mod names;
 mod trace;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 
-use ::copy::Changes;
+use ::copy::{Changes, Touched};
 use nix::poll::{PollFd, PollFlags, poll};
+use nix::sys::statfs::statfs;
 
+use self::direct::DirectWrites;
 use self::maps::Ring;
 pub(crate) use self::maps::mapped_files;
+use self::names::Names;
 use self::trace::Trace;
 
 #[derive(Debug)]
@@ -44,6 +49,10 @@ struct Shared {
     processors: String,
     trace: Trace,
     rings: Vec<Ring>,
+    block_bytes: u64,
+    /// Started when the first reader asks for names; `None` if the kernel refused.
+    names: OnceLock<Option<Names>>,
+    direct: Mutex<DirectWrites>,
     /// Held also while the kernel's buffers are read.
     readers: Mutex<BTreeMap<u64, Collected>>,
     is_over: AtomicBool,
@@ -55,6 +64,10 @@ struct Collected {
     count: usize,
     /// Writes that may end after a freeze without another event.
     unfinished: Vec<(u64, Range<u64>)>,
+    truncated: BTreeSet<u64>,
+    /// For each inode, the lowest block from which all extents were dropped.
+    cuts: BTreeMap<u64, u64>,
+    touched: Touched,
 }
 
 /// News of the kernel, with an inode.
@@ -62,8 +75,18 @@ struct Collected {
 enum Event {
     Written(u64, Range<u64>),
     Begun(u64, Range<u64>),
+    DirectBegun(u64, Range<u64>),
+    /// The end of a direct read or write.
+    DirectEnded(u64, Range<u64>),
+    Truncated(u64),
+    /// Extents were dropped from this block on, by a truncation or just from the cache.
+    Cut(u64, u64),
     Mapped(u64),
     Lost,
+    Touched(u64),
+    /// A name in this directory was created, removed or renamed.
+    Named(u64, Vec<u8>),
+    NamesLost,
 }
 
 impl Tracker {
@@ -80,6 +103,9 @@ impl Tracker {
             processors,
             trace,
             rings: rings.collect::<io::Result<_>>()?,
+            block_bytes: statfs(folder)?.block_size().unsigned_abs(),
+            names: OnceLock::new(),
+            direct: Mutex::default(),
             readers: Mutex::default(),
             is_over: AtomicBool::new(false),
         });
@@ -115,10 +141,39 @@ impl Watch {
             && std::fs::read_to_string(ONLINE).is_ok_and(|now| now == shared.processors);
         let mut readers = shared.collect();
         let next = readers.entry(self.number).or_default();
-        let Collected { changes, unfinished, .. } = std::mem::take(next);
+        for inode in std::mem::take(&mut next.truncated) {
+            // The last block that stays is zeroed in part, and a tiny file has no extents at all.
+            let block = next.cuts.get(&inode).map_or(0, |block| block.saturating_sub(1));
+            next.add(&Event::Written(inode, 0..1));
+            next.add(&Event::Written(inode, block.saturating_mul(shared.block_bytes)..u64::MAX));
+        }
+        let Collected { changes, unfinished, touched, .. } = std::mem::take(next);
+        next.touched = touched;
         next.changes.ranges = is_tracked.then(BTreeMap::new);
-        unfinished.into_iter().for_each(|(inode, range)| next.add(Event::Written(inode, range)));
+        unfinished.into_iter().for_each(|(inode, range)| next.add(&Event::Written(inode, range)));
         Changes { ranges: changes.ranges.filter(|_| is_tracked), is_tracked, ..changes }
+    }
+
+    /// The names and inodes that have changed since the last call; at the first they are not known.
+    pub(crate) fn take_touched(&self, folder: &Path) -> Touched {
+        let shared = &self.tracker.shared;
+        let start = || {
+            let failed = |error: &io::Error| {
+                tracing::warn!(%error, "fanotify is unavailable, so each sync lists all files");
+            };
+            Names::open(folder).inspect_err(failed).ok()
+        };
+        let Some(names) = shared.names.get_or_init(start) else { return Touched::Untracked };
+        let Ok(was_watching) = names.keep_watching(folder) else { return Touched::Untracked };
+        let mut readers = shared.collect();
+        if !was_watching {
+            readers.values_mut().for_each(|reader| reader.add(&Event::NamesLost));
+        }
+        let empty = Touched::Known { inodes: BTreeSet::new(), names: BTreeSet::new() };
+        match std::mem::replace(&mut readers.entry(self.number).or_default().touched, empty) {
+            Touched::Untracked => Touched::Lost,
+            touched => touched,
+        }
     }
 }
 
@@ -142,15 +197,31 @@ impl Shared {
     /// Empties the kernel's buffers.
     fn collect(&self) -> MutexGuard<'_, BTreeMap<u64, Collected>> {
         let mut readers = self.readers.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut tell = |event: Event| readers.values_mut().for_each(|one| one.add(event.clone()));
-        self.trace.drain(&mut tell);
+        let mut tell = |event: Event| readers.values_mut().for_each(|one| one.add(&event));
+        let mut direct = self.direct.lock().unwrap_or_else(PoisonError::into_inner);
+        self.trace.drain(&mut |event| direct.filter(event, &mut tell));
+        direct.finish_drain(&mut tell);
+        self.names.get().into_iter().flatten().for_each(|names| names.drain(&mut tell));
         self.rings.iter().for_each(|ring| ring.drain(self.device, &mut tell));
         readers
     }
 }
 
 impl Collected {
-    fn add(&mut self, event: Event) {
+    fn add(&mut self, event: &Event) {
+        if !matches!(event, Event::Touched(_) | Event::Named(..) | Event::NamesLost) {
+            return self.add_write(event.clone());
+        }
+        let Touched::Known { inodes, names } = &mut self.touched else { return };
+        let has_room = inodes.len() + names.len() < NAMES_MAX;
+        match event {
+            Event::Touched(inode) if has_room => _ = inodes.insert(*inode),
+            Event::Named(dir, name) if has_room => _ = names.insert((*dir, name.clone())),
+            _ => self.touched = Touched::Lost,
+        }
+    }
+
+    fn add_write(&mut self, event: Event) {
         let Some(all) = &mut self.changes.ranges else { return };
         match event {
             Event::Lost => self.changes.ranges = None,
@@ -159,7 +230,13 @@ impl Collected {
             Event::Begun(inode, range) => {
                 self.count += 1;
                 self.unfinished.push((inode, range.clone()));
-                self.add(Event::Written(inode, range));
+                self.add_write(Event::Written(inode, range));
+            }
+            Event::Truncated(inode) => self.count += usize::from(self.truncated.insert(inode)),
+            Event::Cut(inode, block) => {
+                let known = self.cuts.len();
+                self.cuts.entry(inode).and_modify(|at| *at = block.min(*at)).or_insert(block);
+                self.count += self.cuts.len() - known;
             }
             Event::Written(inode, range) => {
                 let ranges = all.entry(inode).or_default();
@@ -173,6 +250,7 @@ impl Collected {
                     }
                 }
             }
+            _ => {}
         }
     }
 }
@@ -203,3 +281,6 @@ const PERIOD_MS: u8 = 100;
 
 /// Of one reader between two rounds: 16 MB.
 const RANGES_MAX: usize = 1_000_000;
+
+/// Of one reader between two syncs: about 20 MB.
+const NAMES_MAX: usize = 200_000;

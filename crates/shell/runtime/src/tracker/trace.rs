@@ -10,6 +10,7 @@ use std::io::{self, Read};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::sys::stat::{major, minor};
 
@@ -45,7 +46,9 @@ impl Trace {
         let (commit, data) =
             field(&page, "commit").zip(field(&page, "data")).ok_or(io::ErrorKind::InvalidData)?;
         remove_stopped(&root.join("instances"));
-        let dir = root.join(format!("instances/{PREFIX}{owner}-{}", crate::now_ms()));
+        static SERIAL: AtomicU64 = AtomicU64::new(0);
+        let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
+        let dir = root.join(format!("instances/{PREFIX}{owner}-{}-{serial}", crate::now_ms()));
         fs::create_dir(&dir)?;
         let (pipes, layouts) = (Vec::new(), Vec::new());
         let mut trace = Self { _mount: mount, dir, switch: None, pipes, layouts, commit, data };
@@ -71,6 +74,7 @@ impl Trace {
         match event.need {
             Need::IfThere if !dir.exists() => return Ok(()),
             Need::Without(other) if events.join(other).exists() => return Ok(()),
+            Need::With(other) if !events.join(other).exists() => return Ok(()),
             _ => {}
         }
         let layout = Layout::parse(event, &fs::read_to_string(dir.join("format"))?);

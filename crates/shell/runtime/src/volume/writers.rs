@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-use ::copy::{Changes, Writers};
+use ::copy::{Changes, Touched, Writers};
 use base::Millis;
 use nix::time::{ClockId, clock_gettime};
 use shim::proto::{Decoder, Report, Request};
@@ -31,14 +31,20 @@ pub struct VolumeWriters {
     runtime: ContainerRuntime,
     name: String,
     watch: io::Result<Watch>,
+    /// The file system that the directory was on when the watch began.
+    device: Option<u64>,
     /// Files that were mapped at the last freeze.
     mapped: BTreeSet<u64>,
     holds: Vec<Hold>,
-    /// The containers at the freeze.
+    /// The volumes of the last freeze, and their containers at that time.
+    frozen_volumes: Vec<String>,
     phases: Vec<(String, Phase)>,
     began: Instant,
     prolonged: Instant,
 }
+
+/// The writers of several volumes. The first member holds the freeze for all of them.
+struct Together<'a>(Vec<&'a mut VolumeWriters>);
 
 /// A connection to a shim, whose end thaws the container.
 #[derive(Debug)]
@@ -53,25 +59,44 @@ impl ContainerRuntime {
     /// Begins to track the writes to a volume. Blocks.
     #[must_use]
     pub fn volume_writers(&self, name: &str) -> VolumeWriters {
-        let watch = || {
-            let folder = self.volume_path(name);
-            let shared = &self.inner.volumes.tracker;
-            let mut shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
-            let start = || Tracker::start(self.volumes_dir(), &self.inner.options.instance_id);
-            let tracker = shared.upgrade().map_or_else(start, Ok)?;
-            *shared = Arc::downgrade(&tracker);
-            tracker.watch(&folder)
-        };
+        let device = self.volume_device(name).ok();
         VolumeWriters {
             runtime: self.clone(),
             name: name.to_owned(),
-            watch: watch(),
+            watch: self.watch_volume(name),
+            device,
+            frozen_volumes: Vec::new(),
             mapped: BTreeSet::new(),
             holds: Vec::new(),
             phases: Vec::new(),
             began: Instant::now(),
             prolonged: Instant::now(),
         }
+    }
+
+    fn volume_device(&self, name: &str) -> io::Result<u64> {
+        Ok(fs::metadata(self.volume_path(name))?.dev())
+    }
+
+    fn watch_volume(&self, name: &str) -> io::Result<Watch> {
+        let folder = self.volume_path(name);
+        let start = || Tracker::start(&folder, &self.inner.options.instance_id);
+        if self.volume_device(name)? != fs::metadata(self.volumes_dir())?.dev() {
+            // The volume has a disk of its own.
+            return start()?.watch(&folder);
+        }
+        let shared = &self.inner.volumes.tracker;
+        let mut shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
+        let tracker = shared.upgrade().map_or_else(start, Ok)?;
+        *shared = Arc::downgrade(&tracker);
+        tracker.watch(&folder)
+    }
+
+    /// In the order of their IDs, so that two freezes wait for their turns in the same order.
+    fn with_any_volume(&self, names: &[String]) -> Vec<Arc<Container>> {
+        let mut all = self.inner.all_containers();
+        all.retain(|one| one.record.volumes.iter().any(|volume| names.contains(volume)));
+        all
     }
 
     /// Refuses a volume that a container has which no task made.
@@ -109,6 +134,12 @@ impl ContainerRuntime {
 }
 
 impl VolumeWriters {
+    /// Combines the writers of several volumes, so that one freeze covers them all.
+    #[must_use]
+    pub fn together(members: Vec<&mut Self>) -> impl Writers {
+        Together(members)
+    }
+
     /// The reason why changed files are read as a whole.
     #[must_use]
     pub fn untracked(&self) -> Option<&io::Error> {
@@ -127,19 +158,30 @@ impl VolumeWriters {
 
     /// Of the containers that have been started.
     fn phases(&self) -> Vec<(String, Phase)> {
-        let all = self.runtime.with_volume(&self.name).into_iter();
+        let all = self.runtime.with_any_volume(&self.frozen_volumes).into_iter();
         let all = all.map(|one| (one.record.id.clone(), one.phase()));
         all.filter(|(_, phase)| *phase != Phase::Created).collect()
     }
 
-    fn changes(&mut self, frozen: &[Arc<Container>]) -> io::Result<Changes> {
-        let device = fs::metadata(self.runtime.volume_path(&self.name))?.dev();
+    /// Returns the directory's device, and starts a new watch if a mount has changed it.
+    fn follow_device(&mut self) -> io::Result<u64> {
+        let device = self.runtime.volume_device(&self.name)?;
+        if self.device.replace(device) != Some(device) {
+            self.watch = self.runtime.watch_volume(&self.name);
+        }
+        Ok(device)
+    }
+
+    fn changes(&mut self) -> io::Result<Changes> {
+        let device = self.follow_device()?;
         let taken = self.watch.as_ref().map(Watch::take);
         let mut changes = taken.unwrap_or_default();
         changes.mapped.append(&mut self.mapped);
         // Most programs map no file, and a database has many processes.
         if changes.ranges.is_none() || !changes.mapped.is_empty() {
             let groups = &self.runtime.inner.cgroups;
+            let mut frozen = self.runtime.with_volume(&self.name);
+            frozen.retain(|one| one.phase().is_alive());
             let pids = frozen.iter().flat_map(|one| groups.processes(&one.record.cgroup));
             let device = changes.is_tracked.then_some(device);
             self.mapped = pids.flat_map(|pid| mapped_files(pid, device)).collect();
@@ -147,13 +189,11 @@ impl VolumeWriters {
         }
         Ok(changes)
     }
-}
 
-impl Writers for VolumeWriters {
-    fn freeze(&mut self) -> io::Result<Changes> {
-        self.check_shims()?;
+    fn freeze_volumes(&mut self, names: Vec<String>) -> io::Result<()> {
+        self.frozen_volumes = names;
         self.phases = self.phases();
-        let mut alive = self.runtime.with_volume(&self.name);
+        let mut alive = self.runtime.with_any_volume(&self.frozen_volumes);
         alive.retain(|one| one.phase().is_alive());
         let mut holds = alive.iter().map(|one| Hold::open(one)).collect::<io::Result<Vec<_>>>()?;
         (self.began, self.prolonged) = (Instant::now(), Instant::now());
@@ -162,7 +202,45 @@ impl Writers for VolumeWriters {
             return Err(busy(&alive[at], "does not stand still within a second"));
         }
         self.holds = holds;
-        self.changes(&alive)
+        Ok(())
+    }
+}
+
+impl Writers for Together<'_> {
+    fn freeze(&mut self) -> io::Result<Changes> {
+        self.0.iter().try_for_each(|member| member.check_shims())?;
+        let names = self.0.iter().map(|member| member.name.clone()).collect();
+        self.0.first_mut().ok_or(io::ErrorKind::InvalidInput)?.freeze_volumes(names)?;
+        self.changes_of(0)
+    }
+
+    fn changes_of(&mut self, member: usize) -> io::Result<Changes> {
+        self.0.get_mut(member).ok_or(io::ErrorKind::InvalidInput)?.changes()
+    }
+
+    fn touched(&mut self, member: usize) -> Touched {
+        self.0.get_mut(member).map(|member| member.touched(0)).unwrap_or_default()
+    }
+
+    fn proceed(&mut self) -> io::Result<()> {
+        self.0.first_mut().map_or(Ok(()), |first| first.proceed())
+    }
+
+    fn thaw(&mut self) -> bool {
+        self.0.first_mut().is_some_and(|first| first.thaw())
+    }
+}
+
+impl Writers for VolumeWriters {
+    fn freeze(&mut self) -> io::Result<Changes> {
+        Together(vec![self]).freeze()
+    }
+
+    fn touched(&mut self, _member: usize) -> Touched {
+        match (self.follow_device(), &self.watch) {
+            (Ok(_), Ok(watch)) => watch.take_touched(&self.runtime.volume_path(&self.name)),
+            _ => Touched::Untracked,
+        }
     }
 
     fn proceed(&mut self) -> io::Result<()> {

@@ -1,6 +1,7 @@
 //! Freezes, leases, and the tracker against programs that write in every way.
 
 use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
@@ -23,6 +24,8 @@ pub(crate) const TESTS: &[crate::Test] = &[
     ("volume_rounds_see_all_ways_on_ext4", || block_on(rounds_see_all_ways("ext4"))),
     ("volume_rounds_see_all_ways_on_xfs", || block_on(rounds_see_all_ways("xfs"))),
     ("volume_rounds_see_all_ways_untracked", || block_on(rounds_see_all_ways("tmpfs"))),
+    ("volume_tracker_is_precise_on_ext4", || block_on(tracker_is_precise("ext4"))),
+    ("volume_tracker_is_precise_on_xfs", || block_on(tracker_is_precise("xfs"))),
 ];
 
 fn with_volume(config: ContainerConfig) -> ContainerConfig {
@@ -178,4 +181,55 @@ async fn rounds_see_all_ways(kind: &str) {
         WAYS.iter().filter(|way| !taken.lines().any(|one| one == **way)).collect();
     println!("ways that {kind} refuses: {refused:?}");
     assert!(!is_tracked || refused.iter().all(|way| ["clone", "async-uring"].contains(way)));
+}
+
+/// Direct reads are not writes, a truncation affects only the end of a file, and a large directory
+/// stays right without being listed in the pause.
+async fn tracker_is_precise(kind: &str) {
+    let host = Host::new().await;
+    let Some(_disk) = Disk::mount(&host, kind) else {
+        return testkit::skip(format!("this machine cannot make and mount {kind}"));
+    };
+    host.run(&with_volume(shell("a", "true"))).await;
+    let folder = host.runtime.volume_path("data");
+    let run = |script: &str| {
+        let status = Command::new("sh").args(["-ec", script]).current_dir(&folder).status();
+        assert!(status.unwrap().success(), "{script}");
+    };
+    run(
+        "head -c 4194304 /dev/urandom >table; mkdir -p many/below; cd many; seq 2500 | xargs touch",
+    );
+    let inode = folder.join("table").metadata().unwrap().ino();
+    let mut writers = host.runtime.volume_writers("data");
+    let mut written = |script: &str| {
+        run(script);
+        let ranges = writers.freeze().unwrap().ranges.unwrap_or_default().remove(&inode);
+        assert!(writers.thaw());
+        ranges.unwrap_or_default()
+    };
+    written("true");
+    assert_eq!(written("dd if=table of=/dev/null bs=64k iflag=direct status=none"), []);
+    // A read may still be taken for a write that begins in its range right after it.
+    written("true");
+    let direct =
+        written("dd if=/dev/zero of=table bs=8k count=1 oflag=direct conv=notrunc status=none");
+    assert_eq!(direct.iter().map(|range| range.end).max(), Some(8_192));
+    let cut = written("truncate -s 4000000 table; truncate -s 4194304 table");
+    assert!(cut.iter().any(|range| range.start <= 4_000_000 && range.end >= 4_194_304), "{cut:?}");
+    assert!(cut.iter().all(|range| range.end <= 8_192 || range.start > 3_900_000), "{cut:?}");
+
+    let mut scanner = Scanner::new(folder.clone());
+    for script in [
+        "true",
+        "chmod 600 many/1; touch -d 2001-01-01 many/2; truncate -s 9 many/3; rm many/4; chmod 700 .",
+        "ln many/5 many/below/link; mv many moved; echo more >>moved/5; ln -s table moved/below/s",
+        "mkdir -p ../../new/dir; echo x >../../new/dir/file; mv ../../new .; mv moved/below ../..",
+    ] {
+        run(script);
+        let round = scanner.round(&mut writers, &mut |_, _, _| Ok(())).unwrap();
+        assert!(round.listed < 10, "{script}: {round:?}");
+        let mut fresh = Scanner::new(folder.clone());
+        fresh.round(&mut copy::NoWriters, &mut |_, _, _| Ok(())).unwrap();
+        assert!(scanner.tree() == fresh.tree(), "{script}");
+    }
 }

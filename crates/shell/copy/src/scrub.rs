@@ -1,0 +1,318 @@
+//! Reads the standby's copy back from its disk, and remembers which blocks are damaged.
+//!
+//! The primary normally supplies the hashes. The standby also keeps its own in memory, so that it
+//! can check the copy when the primary is down or from an earlier release.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+
+use base::Millis;
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+
+use crate::blocks::{
+    BLOCK, BlockFile, Reader, UNKNOWN, count, hash, hashes, merged, pieces, subtract,
+};
+use crate::frame::{Blocks, Check, Damage, Data, Hashes, Head};
+use crate::round::now;
+use crate::{BLOCK_BYTES, Replica, bad};
+
+/// What a standby knows about its copy beyond the files. It outlives a [`Replica`].
+#[derive(Debug, Default)]
+pub struct Checksums {
+    /// The state of the copy that all of this describes.
+    pub(crate) head: Head,
+    seed: u64,
+    /// The expected hashes by object, `UNKNOWN` where the standby has not seen a block yet.
+    expected: BTreeMap<u64, Vec<u64>>,
+    stored: usize,
+    /// The primary has compared every expected hash with its own.
+    is_complete: bool,
+    damaged: BTreeMap<u64, Vec<Range<usize>>>,
+    /// Damaged blocks that the primary has learned about from a greeting.
+    awaiting_repair: u64,
+    /// The first damaged run of the last check, and how many checks in a row began with it.
+    recurring: Option<(Blocks, u32)>,
+    verified_at: Option<Millis>,
+    /// Where the standby's own pass continues, and when it began.
+    cursor: Option<(u64, usize, Millis)>,
+    /// The directory of this state has been built.
+    pub(crate) is_built: bool,
+}
+
+impl Checksums {
+    #[must_use]
+    pub fn damaged_blocks(&self) -> u64 {
+        self.awaiting_repair + self.damaged.values().flatten().map(Range::len).sum::<usize>() as u64
+    }
+
+    /// The start of the last pass that found the whole copy intact, by `CLOCK_BOOTTIME`.
+    #[must_use]
+    pub fn verified_at(&self) -> Option<Millis> {
+        self.verified_at
+    }
+
+    pub(crate) fn use_seed(&mut self, seed: u64) {
+        if self.seed != seed {
+            self.seed = seed;
+            self.expected.clear();
+            self.stored = 0;
+            self.is_complete = false;
+        }
+    }
+
+    pub(crate) fn note_written(&mut self, data: &Data) {
+        let first = (data.offset / BLOCK_BYTES) as usize;
+        let written = match data.zeros {
+            0 => hashes(self.seed, &data.bytes).collect(),
+            zeros => vec![hash(self.seed, &[0; BLOCK]); zeros as usize / BLOCK],
+        };
+        self.expect(data.object, first, &written);
+        self.note_intact(data.object, &(first..first + written.len()));
+    }
+
+    /// Forgets everything beyond an object's new size.
+    pub(crate) fn note_size(&mut self, object: u64, size: u64) {
+        if let Some(expected) = self.expected.get_mut(&object) {
+            self.stored -= expected.len().saturating_sub(count(size));
+            expected.truncate(count(size));
+        }
+        if size == 0 {
+            self.expected.remove(&object);
+        }
+        self.note_intact(object, &(count(size)..usize::MAX));
+    }
+
+    pub(crate) fn note_committed(&mut self, head: &Head) {
+        if self.head.generation != head.generation {
+            self.verified_at = None;
+        }
+        self.head = head.clone();
+        self.awaiting_repair = 0;
+        self.is_built = false;
+    }
+
+    pub(crate) fn note_damaged(&mut self, object: u64, mut found: Vec<Range<usize>>) {
+        found.extend(self.damaged.remove(&object).unwrap_or_default());
+        let mut found = merged(found, usize::MAX);
+        if found.len() > RUNS_MAX {
+            found[0].end = found[found.len() - 1].end;
+            found.truncate(1);
+        }
+        if !found.is_empty() {
+            self.damaged.insert(object, found);
+        }
+    }
+
+    fn note_intact(&mut self, object: u64, blocks: &Range<usize>) {
+        if let Some(ranges) = self.damaged.get_mut(&object) {
+            subtract(ranges, blocks);
+            if ranges.is_empty() {
+                self.damaged.remove(&object);
+            }
+        }
+    }
+
+    fn expect(&mut self, object: u64, first: usize, hashes: &[u64]) {
+        let end = first + hashes.len();
+        let growth = end.saturating_sub(self.expected.get(&object).map_or(0, Vec::len));
+        if self.stored + growth <= STORED_MAX && !hashes.is_empty() {
+            self.stored += growth;
+            self.expected.entry(object).or_default().extend(std::iter::repeat_n(UNKNOWN, growth));
+        }
+        let own = self.expected.get_mut(&object).into_iter().flatten().skip(first);
+        own.zip(hashes).for_each(|(own, hash)| *own = *hash);
+    }
+}
+
+impl Replica {
+    #[must_use]
+    pub fn checksums(&self) -> &Checksums {
+        &self.sums
+    }
+
+    /// Reports the hashes of everything on disk. That includes the objects of a sync that did not
+    /// finish, so that a first sync continues where it stopped.
+    pub(crate) fn hash_all(
+        &mut self,
+        seed: u64,
+        tell: &mut dyn FnMut(Hashes) -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.sums.awaiting_repair = self.sums.damaged_blocks();
+        self.sums.damaged.clear();
+        self.sums.use_seed(seed);
+        let mut reader = Reader::new(seed);
+        for object in self.stored()? {
+            let mut file = BlockFile::new(File::open(self.path(object))?)?;
+            let size = self.sizes.get(&object).copied().unwrap_or(u64::MAX).min(file.facts.len());
+            for piece in pieces(0..count(size)) {
+                let hashes = read_hashes(&mut reader, &mut file, &piece, size);
+                self.sums.expect(object, piece.start, &hashes);
+                tell(Hashes { object, hashes, first: 0 })?;
+            }
+        }
+        self.sums.is_complete = true;
+        Ok(())
+    }
+
+    /// Compares blocks with the primary's hashes, and returns all damage that is known.
+    pub(crate) fn check(&mut self, check: &Check) -> io::Result<Damage> {
+        let mut reader = Reader::new(self.sums.seed);
+        for runs in check.runs.chunk_by(|a, b| a.object == b.object) {
+            let object = runs[0].object;
+            let end = self.sizes.get(&object).map(|size| count(*size));
+            let ranges: Vec<_> = runs
+                .iter()
+                .map(|run| run.first as usize..run.first as usize + run.hashes.len())
+                .collect();
+            if end.is_none_or(|end| ranges.iter().any(|range| range.end > end)) {
+                return Err(bad("a check of blocks that the copy does not have"));
+            }
+            let Some(mut file) = self.open_uncached(object, &ranges)? else { continue };
+            for (run, range) in runs.iter().zip(ranges) {
+                self.sums.expect(object, range.start, &run.hashes);
+                self.compare(&mut reader, &mut file, object, range.start, &run.hashes);
+            }
+        }
+        if let Some(age) = check.pass_age_ms.filter(|_| self.sums.damaged_blocks() == 0) {
+            self.sums.verified_at = Some(Millis(now().0.saturating_sub(age)));
+        }
+        let runs = self.sums.damaged.iter().flat_map(|(object, ranges)| {
+            let run = |range: &Range<usize>| (range.start as u32, range.len() as u32);
+            ranges.iter().map(run).map(|(first, count)| Blocks { object: *object, first, count })
+        });
+        let runs: Vec<Blocks> = runs.take(REPORTED_RUNS_MAX).collect();
+        let before = self.sums.recurring.take().filter(|(run, _)| runs.first() == Some(run));
+        let times = before.map_or(1, |(_, times)| times + 1);
+        if times > REPAIRS_MAX {
+            return Err(io::Error::other(
+                "repaired blocks are still wrong; check this node's disk",
+            ));
+        }
+        self.sums.recurring = runs.first().map(|run| (*run, times));
+        Ok(Damage { runs })
+    }
+
+    /// Has the next call of [`Self::check_alone`] begin a new pass.
+    pub fn rewind(&mut self) {
+        self.sums.cursor = None;
+    }
+
+    /// Compares about this many bytes with the standby's own hashes. Returns `true` when a pass
+    /// over the whole copy has ended.
+    pub fn check_alone(&mut self, bytes: u64) -> io::Result<bool> {
+        let mut reader = Reader::new(self.sums.seed);
+        let mut left = count(bytes).max(1);
+        let (mut from, mut start, began) = self.sums.cursor.take().unwrap_or((0, 0, now()));
+        while let Some((&object, &size)) = self.sizes.range(from..).next() {
+            let first = if object == from { start.min(count(size)) } else { 0 };
+            let range = first..count(size).min(first + left);
+            if let Some(mut file) = self.open_uncached(object, std::slice::from_ref(&range))? {
+                let known = self.sums.expected.get(&object).map_or(&[][..], Vec::as_slice);
+                let expected = range.clone().map(|at| known.get(at).copied().unwrap_or(UNKNOWN));
+                let expected: Vec<u64> = expected.collect();
+                self.compare(&mut reader, &mut file, object, first, &expected);
+            }
+            left = left.saturating_sub(range.len() + 1);
+            (from, start) = match object.checked_add(1) {
+                _ if range.end < count(size) => (object, range.end),
+                Some(next) => (next, 0),
+                None => break,
+            };
+            if left == 0 {
+                self.sums.cursor = Some((from, start, began));
+                return Ok(false);
+            }
+        }
+        if self.sums.is_complete && self.sums.damaged_blocks() == 0 && self.head().round > 0 {
+            self.sums.verified_at = Some(began);
+        }
+        Ok(true)
+    }
+
+    /// Opens an object of the state, and notes the blocks that it is too short to have.
+    pub(crate) fn open_object(&mut self, object: u64) -> io::Result<Option<BlockFile>> {
+        let size = self.sizes.get(&object).copied().unwrap_or(0);
+        let opened =
+            File::options().read(true).write(true).create(size == 0).open(self.path(object));
+        let file = match opened {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            opened => Some(BlockFile::new(opened?)?),
+        };
+        let length = file.as_ref().map_or(0, |file| file.facts.len());
+        if length < size {
+            let lacking = (length / BLOCK_BYTES) as usize..count(size);
+            self.sums.note_damaged(object, std::iter::once(lacking).collect());
+        } else if let Some(file) = file.as_ref().filter(|_| length > size) {
+            file.file.set_len(size)?;
+        }
+        Ok(file)
+    }
+
+    /// Evicts an object from the page cache, so that reading it tests the disk.
+    fn open_uncached(
+        &mut self,
+        object: u64,
+        ranges: &[Range<usize>],
+    ) -> io::Result<Option<BlockFile>> {
+        let Some(file) = self.open_object(object)? else { return Ok(None) };
+        // The copy is synced after each write, so all of its pages are clean.
+        posix_fadvise(&file.file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?;
+        // Scattered blocks are much faster to read if the disk gets all requests at once.
+        for range in ranges.iter().filter(|range| (1..128).contains(&range.len())) {
+            let advice = PosixFadviseAdvice::POSIX_FADV_WILLNEED;
+            let bytes = |blocks: usize| (blocks * BLOCK) as i64;
+            posix_fadvise(&file.file, bytes(range.start), bytes(range.len()), advice)?;
+        }
+        Ok(Some(file))
+    }
+
+    fn compare(
+        &mut self,
+        reader: &mut Reader,
+        file: &mut BlockFile,
+        object: u64,
+        first: usize,
+        expected: &[u64],
+    ) {
+        let size = self.sizes.get(&object).copied().unwrap_or(0);
+        let mut damaged = Vec::new();
+        for piece in pieces(first..first + expected.len()) {
+            let found = read_hashes(reader, file, &piece, size);
+            for (block, found) in piece.zip(found) {
+                match expected[block - first] {
+                    _ if found == UNKNOWN => damaged.push(block..block + 1),
+                    UNKNOWN => {}
+                    wanted if wanted == found => self.sums.note_intact(object, &(block..block + 1)),
+                    _ => damaged.push(block..block + 1),
+                }
+            }
+        }
+        self.sums.note_damaged(object, damaged);
+    }
+}
+
+/// Blocks that cannot be read are `UNKNOWN`, so that the primary sends them again. Writing makes a
+/// disk replace a bad sector.
+fn read_hashes(
+    reader: &mut Reader,
+    file: &mut BlockFile,
+    piece: &Range<usize>,
+    size: u64,
+) -> Vec<u64> {
+    let read = reader.read(file, piece, size).ok().flatten();
+    read.map_or_else(|| vec![UNKNOWN; piece.len()], |read| read.hashes)
+}
+
+/// 256 MiB of hashes cover 256 GiB. Beyond that, only the primary's hashes find damage.
+const STORED_MAX: usize = 32 * 1024 * 1024;
+
+/// An object with more damaged runs counts as damaged from the first run to the last.
+const RUNS_MAX: usize = 4_096;
+
+/// These fit into one frame. The following checks report the rest.
+const REPORTED_RUNS_MAX: usize = 100_000;
+
+/// After this many repairs of the same blocks, the standby reports its disk as unusable.
+const REPAIRS_MAX: u32 = 3;

@@ -1,0 +1,154 @@
+//! A listing that follows reported changes equals one that is read from scratch.
+
+use prost::Message;
+use safefs::Root;
+
+use super::*;
+use crate::frame::Patch;
+use crate::walk::Listing;
+
+/// Reports changes as fanotify does.
+#[derive(Default)]
+struct Reporter {
+    inodes: BTreeSet<u64>,
+    names: BTreeSet<(u64, Vec<u8>)>,
+    has_frozen: bool,
+}
+
+impl Writers for Reporter {
+    fn freeze(&mut self) -> io::Result<Changes> {
+        let ranges = std::mem::replace(&mut self.has_frozen, true).then(BTreeMap::new);
+        Ok(Changes { ranges, is_tracked: true, ..Changes::default() })
+    }
+
+    fn touched(&mut self, _: usize) -> Touched {
+        let inodes = std::mem::take(&mut self.inodes);
+        Touched::Known { inodes, names: std::mem::take(&mut self.names) }
+    }
+
+    fn proceed(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn thaw(&mut self) -> bool {
+        true
+    }
+}
+
+impl Reporter {
+    fn name(&mut self, path: &Path) -> io::Result<()> {
+        let dir = path.parent().unwrap().metadata()?.ino();
+        self.names.insert((dir, path.file_name().unwrap().as_encoded_bytes().to_vec()));
+        Ok(())
+    }
+
+    fn change(&mut self, kind: u8, path: &Path, other: &Path) -> io::Result<()> {
+        if kind == 0 {
+            self.inodes.insert(path.symlink_metadata()?.ino());
+            return safefs::set_mode(
+                safefs::open(path)?,
+                0o700 + other.as_os_str().len() as u32 % 8,
+            );
+        }
+        self.name(path)?;
+        match kind {
+            1..=3 => fs::create_dir(path),
+            4 => File::create_new(path).map(drop),
+            5 => symlink("no/where", path),
+            6 => fs::remove_file(path).or_else(|_| fs::remove_dir(path)),
+            7 => fs::hard_link(other, path),
+            _ => self.name(other).and_then(|()| fs::rename(other, path)),
+        }
+    }
+}
+
+fn listed(home: &Path) -> Tree {
+    let mut listing = Listing::default();
+    assert!(listing.refresh(&Root::open(home).unwrap(), true, &mut || Ok(())).unwrap());
+    listing.tree().unwrap()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 64, rng_seed: RngSeed::Fixed(1), ..Default::default()
+    })]
+
+    #[test]
+    fn listings_and_patches_follow_renames_and_reused_inodes(
+        rounds in prop::collection::vec(
+            prop::collection::vec((0..12u8, "[vab](/[ab]){1,3}", "[vab](/[ab]){1,3}"), 0..60),
+            1..8,
+        ),
+    ) {
+        // Not in memory: ext4 and XFS reuse inode numbers at once. `v` is the volume, and `a` and
+        // `b` are outside it.
+        let dir = tempfile::tempdir().unwrap();
+        ["v", "a", "b"].iter().for_each(|name| fs::create_dir(dir.path().join(name)).unwrap());
+        let home = dir.path().join("v");
+        let mut scanner = Scanner::new(home.clone());
+        scanner.wants_names = true;
+        let mut reporter = Reporter::default();
+        let mut patched = Tree::default();
+        for changes in rounds {
+            for (kind, path, other) in changes {
+                let [path, other] = [path, other].map(|path| dir.path().join(path));
+                // Most are impossible, such as a name in a directory that is not there.
+                let _ = reporter.change(kind, &path, &other);
+            }
+            scanner.round(&mut reporter, &mut |_, _, _| Ok(())).unwrap();
+            prop_assert_eq!(scanner.tree(), &listed(&home));
+            let patch = Patch::between(&patched, scanner.tree(), Head::default()).unwrap();
+            patched = patch.apply(&patched).unwrap().tree;
+            prop_assert_eq!(&patched, scanner.tree());
+        }
+    }
+}
+
+#[test]
+fn a_large_directory_is_not_listed_in_the_pause_and_not_sent_again() {
+    let pair = Pair::new(true);
+    (0..3_000).for_each(|name| drop(File::create(pair.home.join(format!("dir/{name}"))).unwrap()));
+    let mut scanner = Scanner::new(pair.home.clone());
+    let mut reporter = Reporter::default();
+    assert_eq!(scanner.round(&mut reporter, &mut |_, _, _| Ok(())).unwrap().listed, 0);
+    let before = scanner.tree().clone();
+    reporter.change(4, &pair.home.join("a"), Path::new("")).unwrap();
+    assert_eq!(scanner.round(&mut reporter, &mut |_, _, _| Ok(())).unwrap().listed, 0);
+    assert_eq!(scanner.tree(), &listed(&pair.home));
+    assert!(Patch::between(&before, scanner.tree(), Head::default()).unwrap().encoded_len() < 200);
+}
+
+#[test]
+fn holes_are_not_read() {
+    let pair = Pair::new(false);
+    let file = File::create(pair.home.join("sparse")).unwrap();
+    file.write_all_at(b"end", 256 << 20).unwrap();
+    let read_bytes = || {
+        let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
+        counters.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap()
+    };
+    let before = read_bytes();
+    let mut data = Vec::new();
+    let mut sink = |_, offset, bytes: &[u8]| {
+        data.extend((bytes[0] != 0).then(|| (offset, bytes.to_vec())));
+        Ok(())
+    };
+    Scanner::new(pair.home.clone()).round(&mut NoWriters, &mut sink).unwrap();
+    assert_eq!(data, [(256 << 20, b"end".to_vec())]);
+    assert!(read_bytes() - before < PIECE_BYTES);
+}
+
+#[test]
+fn a_block_that_changes_without_a_write_does_not_replace_the_standbys() {
+    let mut pair = Pair::new(true);
+    pair.change((1, 0, 0, 50_000)).unwrap();
+    // Change times count only once they are two seconds old.
+    std::thread::sleep(std::time::Duration::from_millis(2_050));
+    pair.round(Fault::None).unwrap();
+    // A test cannot change a block and keep the change time, so the hash changes instead.
+    pair.sender.scanner.objects.values_mut().for_each(|object| object.hashes[2] ^= 1);
+    pair.sender.scanner.check_some().unwrap();
+    assert_eq!(pair.round(Fault::None).unwrap().bytes, 0);
+    assert_eq!(pair.sender.scanner.damaged(), Some("a".into()));
+    assert_eq!(pair.sender.scanner.missed(), None);
+}

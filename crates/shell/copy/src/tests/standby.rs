@@ -1,0 +1,345 @@
+//! Scrubbing, proofs, reuse of old data, groups, and peers from the earlier release.
+
+use std::io::{Read, Write};
+use std::thread::JoinHandle;
+
+use super::*;
+use crate::frame::{Patch, State, Step};
+
+/// A standby that serves one stream, and returns its checksums and the error that ended it.
+struct Stream {
+    link: UnixStream,
+    standby: JoinHandle<(Checksums, io::Error)>,
+}
+
+impl Stream {
+    fn open(dir: PathBuf, sums: Checksums, directories: Vec<PathBuf>) -> Self {
+        let (link, mut theirs) = UnixStream::pair().unwrap();
+        let standby = std::thread::spawn(move || {
+            let Ok(Frame::Rounds(head)) = Frame::read(&mut theirs) else { panic!("no greeting") };
+            let mut copy = Replica::open(&dir, &head, sums).unwrap();
+            let mut serve = || -> io::Result<()> {
+                copy.check_same_directory(&head, None)?;
+                let scratch = dir.with_file_name("scratch");
+                let reusable = Reusable { directories: &directories, scratch: &scratch };
+                welcome(&mut theirs, &mut copy, &head, reusable)?;
+                loop {
+                    let received = receive(&mut theirs, &mut copy, &dir.with_file_name("built"))?;
+                    if let Received::Prepared(_) = received {
+                        commit_round(&mut theirs, &mut copy, |_| Replica::commit(&dir))?;
+                    }
+                }
+            };
+            let error = serve().unwrap_err();
+            (copy.close(), error)
+        });
+        Self { link, standby }
+    }
+
+    fn close(self) -> (Checksums, io::Error) {
+        drop(self.link);
+        self.standby.join().unwrap()
+    }
+}
+
+impl Pair {
+    fn copy_dir(&self) -> PathBuf {
+        self.dir.path().join("copy")
+    }
+
+    fn connect(&mut self, generation: u64, directories: &[&Path]) -> Stream {
+        let directories = directories.iter().map(|path| path.to_path_buf()).collect();
+        let mut stream = Stream::open(self.copy_dir(), Checksums::default(), directories);
+        self.sender.greet(&mut stream.link, Head { generation, ..Head::default() }).unwrap();
+        stream
+    }
+
+    fn sync(&mut self, stream: &mut Stream) -> Round {
+        self.sender.round(&mut stream.link, &mut self.writers).unwrap()
+    }
+
+    fn verify(&mut self, stream: &mut Stream) -> Verdict {
+        let batch = || self.sender.verify(&mut stream.link, 3 * BLOCK_BYTES).unwrap();
+        std::iter::repeat_with(batch).find(|verdict| *verdict != Verdict::Unfinished).unwrap()
+    }
+
+    fn object(&self, name: &str) -> PathBuf {
+        let inode = self.home.join(name).metadata().unwrap().ino();
+        self.copy_dir().join("objects").join(inode.to_string())
+    }
+
+    /// Writes four files of ten blocks.
+    fn filled() -> Self {
+        let mut pair = Self::new(true);
+        (0..4).for_each(|name| pair.change((1 + name as u8 % 3, name, 0, 80_000)).unwrap());
+        let_files_age();
+        pair
+    }
+
+    /// Puts an equal directory with other inodes in the place of the primary's.
+    fn fail_over(&mut self) -> PathBuf {
+        let former = self.dir.path().join("former");
+        fs::rename(&self.home, &former).unwrap();
+        let copied =
+            std::process::Command::new("cp").arg("-a").args([&former, &self.home]).status();
+        assert!(copied.unwrap().success());
+        self.sender = Sender::new(self.home.clone());
+        former
+    }
+}
+
+fn overwrite(path: &Path, offset: u64) {
+    File::options().write(true).open(path).unwrap().write_all_at(b"rot", offset).unwrap();
+}
+
+#[test]
+fn damaged_truncated_and_vanished_objects_are_found_and_repaired() {
+    let mut pair = Pair::filled();
+    let mut stream = pair.connect(1, &[]);
+    pair.sync(&mut stream);
+    assert_eq!(pair.verify(&mut stream), Verdict::Verified);
+    overwrite(&pair.object("a"), 20_000);
+    File::options().write(true).open(pair.object("b")).unwrap().set_len(70_000).unwrap();
+    fs::remove_file(pair.object("dir/c")).unwrap();
+    overwrite(&pair.object("dir/d"), 90_000);
+    let mut repaired = 0;
+    while let Verdict::Damaged(_) = pair.verify(&mut stream) {
+        repaired += pair.sync(&mut stream).bytes.div_ceil(BLOCK_BYTES);
+    }
+    assert_eq!(repaired, 1 + 2 + 10);
+    let (sums, _) = stream.close();
+    assert!(sums.damaged_blocks() == 0 && sums.verified_at().is_some());
+    assert_eq!(pair.opened(), described(&pair.home));
+}
+
+#[test]
+fn a_write_to_a_vanished_object_does_not_hide_the_loss() {
+    let mut pair = Pair::filled();
+    let mut stream = pair.connect(1, &[]);
+    pair.sync(&mut stream);
+    fs::remove_file(pair.object("a")).unwrap();
+    pair.change((3, 0, 0, 1)).unwrap();
+    pair.sync(&mut stream);
+    assert_eq!(stream.close().0.damaged_blocks(), 9);
+}
+
+#[test]
+fn a_standby_finds_damage_without_its_primary() {
+    let mut pair = Pair::filled();
+    let mut stream = pair.connect(1, &[]);
+    pair.sync(&mut stream);
+    pair.change((0, 1, 8_192, 16_384)).unwrap();
+    pair.change((4, 2, 50_000, 0)).unwrap();
+    pair.sync(&mut stream);
+    let mut copy = Replica::open(&pair.copy_dir(), &Head::default(), stream.close().0).unwrap();
+    while !copy.check_alone(3 * BLOCK_BYTES).unwrap() {}
+    assert!(copy.checksums().damaged_blocks() == 0 && copy.checksums().verified_at().is_some());
+    overwrite(&pair.object("b"), 9_000);
+    while !copy.check_alone(3 * BLOCK_BYTES).unwrap() {}
+    assert_eq!(copy.checksums().damaged_blocks(), 1);
+}
+
+#[test]
+fn a_proof_covers_what_was_verified_before_it_and_what_is_sent_after_it() {
+    let mut pair = Pair::filled();
+    let mut stream = pair.connect(1, &[]);
+    pair.sync(&mut stream);
+    pair.verify(&mut stream);
+    pair.sender.set_proving(true);
+    assert!(!pair.sender.is_proven());
+    assert!(pair.verify(&mut stream) == Verdict::Verified && pair.sender.is_proven());
+    pair.change((3, 0, 0, 1)).unwrap();
+    pair.sync(&mut stream);
+    assert!(!pair.sender.is_proven());
+    // The standby applies the sync before it responds to the next request.
+    pair.sender.ask_to_build(&mut stream.link).unwrap();
+    overwrite(&pair.object("a"), 100);
+    assert!(pair.verify(&mut stream) == Verdict::Damaged(1) && !pair.sender.is_proven());
+    pair.sync(&mut stream);
+    assert!(pair.verify(&mut stream) == Verdict::Verified && pair.sender.is_proven());
+    pair.sender.ask_to_build(&mut stream.link).unwrap();
+    let content = |dir: &Path| fs::read(dir.join("a")).unwrap();
+    assert_eq!(content(&pair.dir.path().join("built")), content(&pair.home));
+}
+
+#[test]
+fn a_trial_build_leaves_no_attribute_behind() {
+    let mut pair = Pair::filled();
+    let mut stream = pair.connect(1, &[]);
+    if pair.change((9, 0, 1, 0)).is_ok() {
+        pair.sync(&mut stream);
+        pair.sender.ask_to_build(&mut stream.link).unwrap();
+        xattr::remove(pair.home.join("a"), "user.note").unwrap();
+    }
+    pair.sync(&mut stream);
+    pair.sender.ask_to_build(&mut stream.link).unwrap();
+    assert_eq!(xattr::get(pair.dir.path().join("built/a"), "user.note").unwrap_or(None), None);
+}
+
+#[test]
+fn a_sync_that_could_not_be_promoted_is_refused() {
+    let mut pair = Pair::filled();
+    let mut stream = pair.connect(1, &[]);
+    pair.sync(&mut stream);
+    let mut tree = pair.sender.scanner.tree().clone();
+    tree.entries[1].attributes.push(Attribute { name: "user.big".into(), value: vec![0; 70_000] });
+    let head = Head { generation: 1, round: 2, ..Head::default() };
+    Frame::End(State { head, tree }).write(&mut stream.link).unwrap();
+    let error = stream.close().1.to_string();
+    assert!(error.contains("./a: cannot set its owner, mode and 70000 bytes"), "{error}");
+    assert_eq!(pair.opened(), described(&pair.home));
+}
+
+#[test]
+fn after_a_failover_only_differences_go_to_a_former_standby() {
+    let mut pair = Pair::filled();
+    pair.change((6, 0, 0, 0)).ok();
+    let mut stream = pair.connect(1, &[]);
+    pair.sync(&mut stream);
+    stream.close();
+    let before = described(&pair.fail_over());
+    pair.change((3, 0, 0, 1)).unwrap();
+    pair.connect(2, &[]).close();
+    assert_eq!(pair.opened(), before, "the copy stays whole until the next commit");
+    let mut stream = pair.connect(2, &[]);
+    assert_eq!(pair.sync(&mut stream).bytes, BLOCK_BYTES);
+    stream.close();
+    assert_eq!(pair.opened(), described(&pair.home));
+}
+
+#[test]
+fn a_retained_directory_saves_the_transfer_and_stays_intact() {
+    let mut pair = Pair::filled();
+    let retained = pair.fail_over();
+    let before = described(&retained);
+    pair.change((3, 0, 0, 1)).unwrap();
+    pair.change((4, 1, 2 * BLOCK_BYTES, 0)).unwrap();
+    let mut stream = pair.connect(2, &[&retained]);
+    assert_eq!(pair.sync(&mut stream).bytes, BLOCK_BYTES);
+    stream.close();
+    assert_eq!(pair.opened(), described(&pair.home));
+    assert_eq!(described(&retained), before);
+}
+
+#[test]
+fn a_directory_that_moved_away_becomes_a_copy() {
+    let mut pair = Pair::filled();
+    let mut stream = pair.connect(1, &[]);
+    pair.sync(&mut stream);
+    stream.close();
+    safefs::remove(&pair.copy_dir()).unwrap();
+    let sender = std::mem::replace(&mut pair.sender, Sender::new(PathBuf::new()));
+    let former = pair.fail_over();
+    sender.into_copy(&former, &pair.copy_dir()).unwrap();
+    safefs::remove(&former).unwrap();
+    assert_eq!(pair.opened(), described(&pair.home));
+    let mut stream = pair.connect(2, &[]);
+    assert_eq!(pair.sync(&mut stream).bytes, 0);
+}
+
+#[test]
+fn another_directory_is_refused_unless_a_restore_explains_it() {
+    let mut pair = Pair::filled();
+    let mut stream = pair.connect(1, &[]);
+    pair.sync(&mut stream);
+    let before = described(&pair.home);
+    fs::rename(&pair.home, pair.dir.path().join("unmounted")).unwrap();
+    fs::create_dir(&pair.home).unwrap();
+    assert!(pair.sender.round(&mut stream.link, &mut pair.writers).is_err());
+    stream.close();
+    for (replaced_by, is_refused) in [(0, true), (7, false)] {
+        let mut stream = Stream::open(pair.copy_dir(), Checksums::default(), Vec::new());
+        let head = Head { generation: 1, replaced_by, ..Head::default() };
+        assert_eq!(pair.sender.greet(&mut stream.link, head).is_err(), is_refused);
+        assert_eq!(is_other_directory(&stream.close().1), is_refused);
+        assert_eq!(pair.opened(), before);
+    }
+}
+
+#[test]
+fn a_group_has_one_moment_after_a_crash_at_any_point_of_the_commit() {
+    for committed in 0..=2 {
+        let mut pairs = [Pair::filled(), Pair::filled()];
+        let dirs = pairs.each_ref().map(Pair::copy_dir);
+        let mut links = Vec::new();
+        let mut standbys = Vec::new();
+        for (at, pair) in pairs.iter_mut().enumerate() {
+            let (mut ours, mut theirs) = UnixStream::pair().unwrap();
+            let dir = pair.copy_dir();
+            standbys.push(std::thread::spawn(move || {
+                let Frame::Rounds(head) = Frame::read(&mut theirs)? else { panic!("no greeting") };
+                let mut copy = Replica::open(&dir, &head, Checksums::default())?;
+                let scratch = &dir.with_file_name("unused");
+                welcome(&mut theirs, &mut copy, &head, Reusable { directories: &[], scratch })?;
+                receive(&mut theirs, &mut copy, scratch)?;
+                commit_round(&mut theirs, &mut copy, |_| {
+                    (at < committed).then(|| Replica::commit(&dir)).transpose()?;
+                    Err(bad("killed"))
+                })
+            }));
+            pair.sender.greet(&mut ours, Head { id: at.to_string(), ..Head::default() }).unwrap();
+            links.push(ours);
+        }
+        let mut senders = pairs.each_mut().map(|pair| &mut pair.sender);
+        let mut links: Vec<_> = links.iter_mut().collect();
+        assert!(sync_together(&mut senders, &mut links, &mut NoWriters).is_err());
+        standbys.into_iter().for_each(|standby| assert!(standby.join().unwrap().is_err()));
+        finish_group_commits(&dirs).unwrap();
+        let heads = dirs.map(|dir| Replica::peek(&dir).unwrap().unwrap());
+        assert_eq!(heads.each_ref().map(|head| head.round), [u64::from(committed > 0); 2]);
+        assert_eq!(heads[0].moment_ms, heads[1].moment_ms);
+        if committed > 0 {
+            pairs.iter().for_each(|pair| assert_eq!(pair.opened(), described(&pair.home)));
+        }
+    }
+}
+
+/// Plays back prepared responses, and records the requests.
+struct Script(io::Cursor<Vec<u8>>, Vec<u8>);
+
+impl Read for Script {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer)
+    }
+}
+
+impl Write for Script {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.1.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn a_standby_from_the_earlier_release_is_sent_only_frames_that_it_knows() {
+    let mut responses = Vec::new();
+    Frame::Welcome(false).write(&mut responses).unwrap();
+    (0..5).for_each(|_| Frame::Done(()).write(&mut responses).unwrap());
+    let mut link = Script(io::Cursor::new(responses), Vec::new());
+    let mut pair = Pair::filled();
+    pair.sender.greet(&mut link, Head::default()).unwrap();
+    pair.sender.set_proving(true);
+    for _ in 0..2 {
+        pair.sender.round(&mut link, &mut pair.writers).unwrap();
+        assert_eq!(pair.sender.verify(&mut link, 1).unwrap(), Verdict::Unsupported);
+    }
+    assert!(!pair.sender.is_proven());
+    let mut sent = &link.1[..];
+    while let Ok(frame) = Frame::read(&mut sent) {
+        use Frame::{Commit, Data, End, Rounds, Seed};
+        assert!(matches!(frame, Rounds(_) | Seed(_) | Data(_) | End(_) | Commit(_)));
+    }
+}
+
+#[test]
+fn a_patch_cannot_use_an_entry_twice() {
+    let old = Tree { entries: vec![Entry::default(); 3] };
+    let step = Step { count: 3, ..Step::default() };
+    let twice = Tree { entries: vec![Entry::default(); 6] };
+    let checksum = Patch::between(&old, &twice, Head::default()).unwrap().checksum;
+    let patch = Patch { steps: vec![step.clone(), step], checksum, ..Patch::default() };
+    assert!(patch.apply(&old).is_err());
+}

@@ -1,0 +1,100 @@
+//! Commits a sync on the standby, for all members of its group at once.
+//!
+//! Each member's stream registers its prepared sync here. The first stream to receive the commit
+//! performs it for all of them, so a primary that dies between two commit frames cannot leave the
+//! copies at different moments. [`copy::finish_group_commits`] covers a crash of this node.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, Weak};
+
+use base::Millis;
+use copy::Replica;
+use copy::frame::Head;
+use types::{NodeId, VolumeId};
+
+use crate::link::ended;
+use crate::slot::{Found, Slot};
+use crate::{Node, lock};
+
+/// The group syncs in progress, by their primary and their number.
+pub(crate) type Commits = Mutex<BTreeMap<(NodeId, u64), Weak<Members>>>;
+
+type Members = Mutex<BTreeMap<VolumeId, Entry>>;
+
+pub(crate) struct Entry {
+    slot: Arc<Slot>,
+    head: Head,
+    is_committed: bool,
+}
+
+/// A sync that is on disk. Once this is dropped, no other member can commit it.
+pub(crate) struct Prepared<'a> {
+    node: &'a Node,
+    primary: NodeId,
+    id: VolumeId,
+    members: Arc<Members>,
+}
+
+impl<'a> Prepared<'a> {
+    pub(crate) fn new(node: &'a Node, slot: &Arc<Slot>, primary: NodeId, head: Head) -> Self {
+        let mut commits = lock(&node.commits);
+        commits.retain(|_, members| members.strong_count() > 0);
+        let key = (primary, head.group_sync);
+        let members = commits.get(&key).and_then(Weak::upgrade).unwrap_or_default();
+        if head.group_sync != 0 {
+            commits.insert(key, Arc::downgrade(&members));
+        }
+        drop(commits);
+        lock(&members).insert(slot.id, Entry { slot: Arc::clone(slot), head, is_committed: false });
+        Self { node, primary, id: slot.id, members }
+    }
+
+    pub(crate) fn commit(&self, copied_at: Option<Millis>) -> io::Result<()> {
+        let mut members = lock(&self.members);
+        let own = members.get(&self.id).ok_or_else(|| ended("the sync is not prepared"))?;
+        if !own.is_committed {
+            let is_prepared = |id: &String| id.parse().is_ok_and(|id| members.contains_key(&id));
+            if !own.head.group.iter().all(is_prepared) {
+                return Err(ended("another volume of the group has not prepared this sync"));
+            }
+            members.values().try_for_each(|entry| self.promise(entry))?;
+            // One member's failure must not hold back the rest, or a restart would commit them.
+            let mut result = Ok(());
+            for (id, entry) in members.iter_mut().filter(|(_, entry)| !entry.is_committed) {
+                let committed = Replica::commit(&self.node.copy_dir(*id));
+                entry.is_committed = committed.is_ok();
+                result = result.and(committed);
+            }
+            self.report(&members, copied_at);
+            result?;
+        }
+        members.get(&self.id).map_or(Ok(()), |own| self.promise(own))
+    }
+
+    fn promise(&self, entry: &Entry) -> io::Result<()> {
+        entry.slot.give_word(self.node.id, self.primary, entry.head.generation)
+    }
+
+    fn report(&self, members: &BTreeMap<VolumeId, Entry>, copied_at: Option<Millis>) {
+        // Reports are made under this lock, so none shows only a part of the group's commit.
+        let slots = lock(&self.node.slots);
+        for Entry { slot, head, .. } in members.values().filter(|entry| entry.is_committed) {
+            let mut status = slot.status();
+            let former = status.found.replace(Found::copy(&slot.name, head));
+            if former.is_none_or(|former| former.generation != head.generation) {
+                status.verified_at = None;
+            }
+            status.copied_at = copied_at;
+            status.problem = None;
+        }
+        drop(slots);
+        self.node.publish();
+    }
+}
+
+impl Drop for Prepared<'_> {
+    fn drop(&mut self) {
+        lock(&self.members).remove(&self.id);
+    }
+}

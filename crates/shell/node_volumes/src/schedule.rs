@@ -1,0 +1,293 @@
+//! Decides when the primary syncs a volume, and has the standby verify its copy in between.
+//!
+//! A move is reported as caught up only after the target has read the whole copy back. It is
+//! reported as sealed only after a sync that began when the order asked for it and during which no
+//! container ran, and after the target has read that back too and has built the directory.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use copy::{Round, Sender, Verdict};
+use ports::volumes::VolumeOrder;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+use types::{NodeId, ReplicaState, Volume, VolumePhase};
+
+use crate::TICK;
+use crate::duty::Duty;
+use crate::group::{Member, Synced};
+use crate::home::{Source, is_catching_up, rest};
+use crate::link::{Link, ended};
+
+struct Schedule {
+    member: Arc<Member>,
+    standby: NodeId,
+    orders: watch::Receiver<Option<VolumeOrder>>,
+    results: watch::Receiver<Option<Synced>>,
+    sync_now: watch::Receiver<()>,
+    /// A sync that began before this does not satisfy the last request for one.
+    not_before: Instant,
+    /// `None` until the sender, which outlives duties, has been told.
+    is_proving: Option<bool>,
+    /// Consecutive syncs of a move that took longer than a second.
+    slow: u32,
+}
+
+impl Duty {
+    /// Returns when the duty is over.
+    pub(crate) async fn send_rounds(&self, standby: NodeId, source: &Source) {
+        if matches!(self.volume.phase, VolumePhase::Opening | VolumePhase::Replacing) {
+            return self.over().await;
+        }
+        let member = Member::join(self, standby, source);
+        let mut schedule = Schedule {
+            standby,
+            orders: self.slot.orders.clone(),
+            results: member.results.subscribe(),
+            sync_now: self.slot.sync_now.subscribe(),
+            not_before: Instant::now(),
+            is_proving: None,
+            slow: 0,
+            member,
+        };
+        while self.check().is_ok() {
+            if let Err(error) = schedule.turn().await {
+                tokio::select! {
+                    biased;
+                    () = self.complain(&error) => {}
+                    _ = schedule.sync_now.changed() => schedule.not_before = Instant::now(),
+                }
+            }
+        }
+        // Another member may still be reading this volume.
+        schedule.member.stream.lock().await.link = None;
+    }
+}
+
+impl Schedule {
+    /// One sync, and the time until the next.
+    async fn turn(&mut self) -> io::Result<()> {
+        let Synced { volume, began, round } = self.sync().await?;
+        let round = round.map_err(|error| io::Error::new(error.kind(), error.to_string()))?;
+        let period = round.map_or(TICK, |round| period(&volume, &round));
+        let (step, next) = if volume.phase == VolumePhase::Sealing && round.is_some() {
+            self.seal(&volume).await?
+        } else if is_catching_up(&volume) {
+            self.catch_up(&volume, began, round.map(|_| period)).await?
+        } else {
+            self.slow = 0;
+            self.report(None);
+            let needs_repair = round.is_some() && self.scrub(&volume, began, period).await?;
+            (None, if needs_repair { Instant::now() } else { began + period })
+        };
+        self.report(step);
+        self.wait(&volume, next).await;
+        Ok(())
+    }
+
+    fn report(&self, step: Option<ReplicaState>) {
+        self.member.duty.slot.status().step = step;
+        self.member.duty.node.publish();
+    }
+
+    async fn sync(&mut self) -> io::Result<Synced> {
+        if self.sync_now.borrow_and_update().has_changed() {
+            self.not_before = Instant::now();
+        }
+        let version = self.member.volume()?.version;
+        let is_current =
+            |synced: &Synced| synced.volume.version == version && synced.began >= self.not_before;
+        let is_done = || {
+            self.results.has_changed().unwrap_or(false)
+                && self.results.borrow().as_ref().is_some_and(is_current)
+        };
+        if !is_done() {
+            self.member.sync(is_done).await?;
+        }
+        self.results.borrow_and_update().clone().ok_or_else(|| ended("the sync has no result"))
+    }
+
+    /// Waits until `deadline`. Returns `true` if a sync is needed or has happened before that.
+    async fn wait(&mut self, volume: &Volume, deadline: Instant) -> bool {
+        // Not for the stop of the tasks, which a freeze would only hold up.
+        let is_urgent = |next: &Volume| match next.phase {
+            VolumePhase::Stopping => false,
+            VolumePhase::Sealing => next.version != volume.version,
+            phase => phase != volume.phase || next.labels != volume.labels,
+        };
+        let changed =
+            self.orders.wait_for(|next| next.as_ref().is_none_or(|one| is_urgent(&one.volume)));
+        // The clones leave the news unseen, so that the next wait ends at once too.
+        let mut sync_now = self.sync_now.clone();
+        let mut results = self.results.clone();
+        let news = async {
+            tokio::select! {
+                biased;
+                _ = sync_now.changed() => {}
+                _ = results.changed() => {}
+                _ = async { changed.await.is_ok() } => {}
+            }
+        };
+        !matches!(self.member.duty.during(timeout_at(deadline, news)).await, Ok(Err(_)))
+    }
+
+    /// Checks some of the primary's files, and has the standby check some of its copy. Returns
+    /// `true` if the standby needs a repair.
+    async fn scrub(
+        &mut self,
+        volume: &Volume,
+        began: Instant,
+        period: Duration,
+    ) -> io::Result<bool> {
+        self.set_proving(false).await?;
+        if volume.phase != VolumePhase::Open {
+            return Ok(false);
+        }
+        let duty = self.member.duty.clone();
+        let check = move |sender: &mut Sender, _: &mut Link| {
+            Ok(sender.scanner.check_some().inspect_err(|error| duty.note_read_error(error)))
+        };
+        self.with_stream(check).await??;
+        loop {
+            let batch_began = Instant::now();
+            let verify = move |sender: &mut Sender, link: &mut Link| {
+                let was_verified = sender.was_verified();
+                let bytes = if was_verified { scrub_bytes(sender, period) } else { BATCH_BYTES };
+                Ok((sender.verify(link, bytes)?, was_verified))
+            };
+            let (verdict, was_verified) = self.with_stream(verify).await?;
+            if verdict != Verdict::Unfinished || was_verified {
+                return Ok(self.needs_repair(verdict));
+            }
+            // A new copy is verified as soon as possible, using half of the disk's time.
+            let resume = Instant::now() + batch_began.elapsed();
+            if resume > began + period || self.wait(volume, resume).await {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// `period` is `None` if there was no whole sync, so that there is nothing to verify.
+    async fn catch_up(
+        &mut self,
+        volume: &Volume,
+        began: Instant,
+        period: Option<Duration>,
+    ) -> io::Result<(Option<ReplicaState>, Instant)> {
+        if let Some(period) = period {
+            // Verifying has to outpace the writes, but syncs must keep the copy fresh meanwhile.
+            let deadline = Instant::now() + (period / 2).max(2 * began.elapsed());
+            if !self.prove(volume, Some(deadline)).await? {
+                return Ok((None, Instant::now()));
+            }
+        }
+        self.slow += 1;
+        if began.elapsed() < TICK || self.slow >= SLOW_ROUNDS_MAX {
+            let step = ReplicaState::CaughtUp { holder: self.standby };
+            return Ok((Some(step), Instant::now() + 2 * TICK));
+        }
+        Ok((None, Instant::now()))
+    }
+
+    async fn seal(&mut self, volume: &Volume) -> io::Result<(Option<ReplicaState>, Instant)> {
+        if !self.prove(volume, None).await? {
+            return Ok((None, Instant::now()));
+        }
+        let build = |sender: &mut Sender, link: &mut Link| match sender.can_verify() {
+            true => sender.ask_to_build(link),
+            false => Ok(()),
+        };
+        self.with_stream(build).await?;
+        Ok((Some(ReplicaState::Sealed { version: volume.version }), Instant::now() + 3_600 * TICK))
+    }
+
+    /// Has the target read back what it has not read since the move began. Returns `false` if
+    /// another sync has to come first.
+    async fn prove(&mut self, volume: &Volume, deadline: Option<Instant>) -> io::Result<bool> {
+        let is_first = self.set_proving(true).await?;
+        loop {
+            match self.with_stream(|sender, link| sender.verify(link, BATCH_BYTES)).await? {
+                Verdict::Verified => return Ok(true),
+                // An earlier release reads its copy only when a stream starts over.
+                Verdict::Unsupported if is_first && deadline.is_some() => {
+                    let start_over = |sender: &mut Sender, _: &mut Link| {
+                        sender.start_over();
+                        Err(ended("the target has to compare its whole copy"))
+                    };
+                    return self.with_stream(start_over).await;
+                }
+                Verdict::Unsupported => return Ok(true),
+                Verdict::Unfinished => {}
+                verdict => {
+                    self.needs_repair(verdict);
+                    return Ok(false);
+                }
+            }
+            let now = Instant::now();
+            if deadline.is_some_and(|at| now > at) || self.wait(volume, now).await {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// Returns `true` if that is a change.
+    async fn set_proving(&mut self, is_proving: bool) -> io::Result<bool> {
+        if self.is_proving == Some(is_proving) {
+            return Ok(false);
+        }
+        let set = move |sender: &mut Sender, _: &mut Link| {
+            sender.set_proving(is_proving);
+            Ok(())
+        };
+        self.with_stream(set).await?;
+        self.is_proving = Some(is_proving);
+        Ok(true)
+    }
+
+    fn needs_repair(&mut self, verdict: Verdict) -> bool {
+        let Verdict::Damaged(blocks) = verdict else { return false };
+        let volume = &self.member.duty.slot.name;
+        tracing::warn!(volume, standby = %self.standby, blocks, "repairing the standby's copy");
+        self.not_before = Instant::now();
+        true
+    }
+
+    /// Runs blocking work between two syncs. An error closes the stream.
+    async fn with_stream<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut Sender, &mut Link) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let Member { duty, source, stream, .. } = &*self.member;
+        let mut stream = duty.during(Arc::clone(stream).lock_owned()).await?;
+        let source = source.clone();
+        let work = move |_: &Duty| {
+            let mut source = source.lock();
+            let both = source.as_mut().zip(stream.link.as_mut());
+            let ((sender, _), link) = both.ok_or_else(|| ended("the stream has been closed"))?;
+            work(sender, link).inspect_err(|_| stream.link = None)
+        };
+        duty.blocking(work).await
+    }
+}
+
+fn period(volume: &Volume, round: &Round) -> Duration {
+    volume.policy().round_period().as_duration().max(rest(round))
+}
+
+/// The standby's share of scrubbing for one period.
+fn scrub_bytes(sender: &Sender, period: Duration) -> u64 {
+    let per_second = SCRUB_BYTES_PER_SECOND.max(sender.scanner.bytes() / SCRUB_PASS_SECONDS_MAX);
+    per_second.saturating_mul(period.as_secs().max(1))
+}
+
+const SCRUB_BYTES_PER_SECOND: u64 = 2 * 1024 * 1024;
+
+/// Large volumes are scrubbed faster, so that a pass takes a day at most.
+const SCRUB_PASS_SECONDS_MAX: u64 = 24 * 3_600;
+
+/// A sync that falls due waits for one batch at most.
+const BATCH_BYTES: u64 = 32 * 1024 * 1024;
+
+/// Then the tasks are stopped for a move though rounds take more than a second.
+const SLOW_ROUNDS_MAX: u32 = 5;

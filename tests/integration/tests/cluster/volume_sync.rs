@@ -1,0 +1,102 @@
+//! Replication between two nodes: scrubbing, verified moves, resync, and consistency groups.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+use integration::{
+    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, joined, wait_for, wait_until,
+};
+
+fn directory(host: &Host, volume: &str) -> PathBuf {
+    host.data_dir().join("volumes").join(volume).join("_data")
+}
+
+/// The files of all copies on a standby.
+fn objects(host: &Host) -> Vec<PathBuf> {
+    let copies = fs::read_dir(host.data_dir().join("volumes/.copies")).into_iter().flatten();
+    let dirs = copies.flatten().filter_map(|dir| dir.path().join(".copy/objects").read_dir().ok());
+    dirs.flatten().flatten().map(|object| object.path()).collect()
+}
+
+fn wait_for_object(host: &Host, content: &[u8]) -> PathBuf {
+    let is_equal = |object: &PathBuf| fs::read(object).is_ok_and(|own| own == content);
+    wait_for("an intact object", LONG, || Ok(objects(host).into_iter().find(is_equal))).unwrap()
+}
+
+/// Starts a task on `primary` with replicated volumes, each given by its name and its max-loss.
+fn create(lab: &Lab, primary: &Host, volumes: &[(&str, &str)], program: &str) {
+    import_machine(lab).unwrap();
+    let mut mounts = Vec::new();
+    for (name, max_loss) in volumes {
+        primary.shoal(&["volume", "create", name]).unwrap().ok().unwrap();
+        let is_known = || Ok(lab.host(1).volume_column(name, "Node")? == [primary.name()]);
+        wait_until("the volume", LONG, is_known).unwrap();
+        let labels = format!("volume-label=shoal.copies=1,volume-label=shoal.max-loss={max_loss}");
+        mounts.push(format!("--mount=source={name},target=/{name},{labels}"));
+    }
+    let mut words: Vec<&str> =
+        "service create -d --name app --no-resolve-image".split(' ').collect();
+    words.extend(mounts.iter().map(String::as_str));
+    words.extend([MACHINE_MOUNT, MACHINE_IMAGE, "/bin/sh", "-c", program]);
+    lab.host(1).shoal(&words).unwrap().ok().unwrap();
+}
+
+fn wait_for_copy(manager: &Host, volume: &str) {
+    let is_whole = || Ok(manager.volume_column(volume, "Copy")?.concat().ends_with("old"));
+    wait_until("a whole copy", LONG, is_whole).unwrap();
+}
+
+/// The bytes of each sync that the host has sent.
+fn sent_bytes(host: &Host) -> Vec<u64> {
+    let bytes = |line: &str| line.split(" bytes=").nth(1)?.split(' ').next()?.parse().ok();
+    host.log().lines().filter(|line| line.contains("round confirmed")).filter_map(bytes).collect()
+}
+
+#[test]
+fn a_damaged_copy_is_repaired_when_idle_and_before_a_move_and_the_old_directory_is_reused() {
+    let lab = joined(1, 1).unwrap();
+    let [first, second] = [1, 2].map(|number| lab.host(number));
+    create(&lab, first, &[("data", "3s")], "trap exit TERM; sleep 999 & wait");
+    // Larger than one period's share of scrubbing, so that the move has to find the damage.
+    let table: Vec<u8> = (0..6_000_000u32).map(|at| (at % 251) as u8 + 1).collect();
+    fs::write(directory(first, "data").join("table"), &table).unwrap();
+    wait_for_copy(first, "data");
+
+    fs::remove_file(wait_for_object(second, &table)).unwrap();
+    let object = File::options().write(true).open(wait_for_object(second, &table)).unwrap();
+    for offset in [1_000_000, 3_000_000, 5_000_000] {
+        object.write_all_at(&[0; 4_096], offset).unwrap();
+    }
+    let moved = || first.shoal(&["volume", "move", "data", second.name()])?.ok().map(|_| true);
+    wait_until("the move", LONG, moved).unwrap();
+    assert!(fs::read(directory(second, "data").join("table")).unwrap() == table);
+
+    wait_until("a sync to the old primary", LONG, || Ok(!sent_bytes(second).is_empty())).unwrap();
+    assert_eq!(sent_bytes(second)[0], 0);
+    wait_for_object(first, &table);
+    assert_eq!(first.shoal(&["volume", "ls", "-q"]).unwrap().ok().unwrap(), "");
+}
+
+#[test]
+fn the_volumes_of_a_task_are_copied_at_one_moment_and_at_the_shortest_period() {
+    let lab = joined(1, 1).unwrap();
+    let [standby, primary] = [1, 2].map(|number| lab.host(number));
+    let program = "while :; do printf l >>/log/n; printf d >>/data/n; sleep 0.01; done";
+    create(&lab, primary, &[("data", "3s"), ("log", "1h")], program);
+    let length = |letter: u8| {
+        let contents = objects(standby).into_iter().filter_map(|object| fs::read(object).ok());
+        contents.filter(|content| content.first() == Some(&letter)).map(|all| all.len()).sum()
+    };
+    wait_until("both copies", LONG, || Ok(length(b'l') > 0 && length(b'd') > 0)).unwrap();
+    let first: usize = length(b'l');
+    wait_until("another sync", LONG, || Ok(length(b'l') > first)).unwrap();
+    primary.pull_plug().unwrap();
+    // The standby may still be applying the last sync.
+    wait_until("the same moment", LONG, || {
+        let [log, data] = [b'l', b'd'].map(length);
+        anyhow::ensure!((data..=data + 1).contains(&log), "log {log}, data {data}");
+        Ok(true)
+    })
+    .unwrap();
+}
