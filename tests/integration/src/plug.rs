@@ -102,6 +102,15 @@ impl Host {
 }
 
 impl<'a> Bank<'a> {
+    /// Starts an empty database, for a caller that brings its own load.
+    ///
+    /// # Errors
+    /// What went wrong.
+    pub fn without_load(lab: &'a Lab, labels: &[&str]) -> Result<Self> {
+        postgres::create(lab, labels)?;
+        Ok(Self { lab, shared: Arc::default(), clients: Vec::new(), lost: BTreeSet::new() })
+    }
+
     /// Starts the database with accounts of 1 kB each, and 100 transactions a second.
     ///
     /// # Errors

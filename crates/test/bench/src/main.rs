@@ -27,7 +27,8 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 #[derive(Parser)]
 struct Args {
     /// Which ones: containers, pull, scheduler, raft, failover, create, takeover, plug, network,
-    /// dns, reach, tunnel, api, run, build; all without a name
+    /// dns, reach, tunnel, api, run, build; all without a name. The parts of plug are
+    /// plug-database, plug-files, plug-resync and plug-pgbench
     names: Vec<String>,
     /// Seconds of each measurement of the log
     #[arg(long, default_value_t = 5)]
@@ -65,7 +66,7 @@ impl From<Figure> for Row {
     }
 }
 
-const BENCHMARKS: [&str; 15] = [
+const BENCHMARKS: [&str; 19] = [
     "containers",
     "pull",
     "scheduler",
@@ -74,6 +75,10 @@ const BENCHMARKS: [&str; 15] = [
     "create",
     "takeover",
     "plug",
+    "plug-database",
+    "plug-files",
+    "plug-resync",
+    "plug-pgbench",
     "network",
     "dns",
     "reach",
@@ -106,6 +111,22 @@ fn main() -> Result<()> {
     measure(&args, &runtime)
 }
 
+fn measure_plug(rounds: usize, wanted: &dyn Fn(&str) -> bool) -> Result<()> {
+    if wanted("plug-database") {
+        show(bench::plug::measure(rounds)?)?;
+    }
+    if wanted("plug-files") {
+        show(bench::plug::many_files::measure(rounds)?)?;
+    }
+    if wanted("plug-resync") {
+        show(bench::plug::resync::measure()?)?;
+    }
+    if wanted("plug-pgbench") {
+        show(bench::plug::pgbench::measure(rounds)?)?;
+    }
+    Ok(())
+}
+
 fn measure(args: &Args, runtime: &tokio::runtime::Runtime) -> Result<()> {
     let wanted = |name: &str| args.names.is_empty() || args.names.iter().any(|n| n == name);
     print_head();
@@ -130,9 +151,7 @@ fn measure(args: &Args, runtime: &tokio::runtime::Runtime) -> Result<()> {
     if wanted("takeover") {
         show(takeover::measure(args.trials)?)?;
     }
-    if wanted("plug") {
-        show(bench::plug::measure(args.rounds)?)?;
-    }
+    measure_plug(args.rounds, &|part| wanted("plug") || wanted(part))?;
     if wanted("network") {
         show(runtime.block_on(network::changes(args.rounds))?)?;
         show(runtime.block_on(network::packets(args.rounds))?)?;

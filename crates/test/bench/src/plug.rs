@@ -3,6 +3,11 @@
 //! Owns: the sizes, and what is timed. Does not know: how the data is checked.
 //! Invariant: a time counts only if no transaction is missing that Shoal says is there.
 
+pub mod many_files;
+pub mod pgbench;
+pub mod resync;
+mod service;
+
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -36,7 +41,7 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let (home, holder) = (bank.home()?, bank.holder()?);
     let seen = pauses(home).len();
     let shares = cpu_shares(lab.hosts(), WATCH * u32::try_from(rounds)?)?;
-    let mut figures = of_pauses(pauses(home).split_off(seen))?;
+    let mut figures = of_pauses(&pauses(home).split_off(seen))?;
     let mut both = 0.0;
     for (role, host) in [("home", home), ("holder", holder)] {
         let at = lab.hosts().iter().position(|one| one.name() == host.name()).context("no host")?;
@@ -74,12 +79,19 @@ fn pauses(host: &Host) -> Vec<f64> {
     log.split("pause_ms=").skip(1).filter_map(|rest| rest.split(' ').next()?.parse().ok()).collect()
 }
 
-fn of_pauses(mut pauses: Vec<f64>) -> Result<Vec<Figure>> {
-    pauses.sort_by(f64::total_cmp);
-    let p99 = pauses.get(pauses.len() * 99 / 100).context("no round was made")?;
+/// The median and the 99th percentile.
+fn percentiles(pauses: &[f64]) -> Result<(f64, f64)> {
+    let mut sorted = pauses.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    let p99 = *sorted.get(sorted.len() * 99 / 100).context("no round was made")?;
+    Ok((median(&sorted), p99))
+}
+
+fn of_pauses(pauses: &[f64]) -> Result<Vec<Figure>> {
+    let (p50, p99) = percentiles(pauses)?;
     Ok(vec![
-        figure("pause of a round, p50", "ms", median(&pauses), pauses.len()),
-        figure("pause of a round, p99", "ms", *p99, pauses.len()),
+        figure("pause of a round, p50", "ms", p50, pauses.len()),
+        figure("pause of a round, p99", "ms", p99, pauses.len()),
     ])
 }
 
