@@ -69,7 +69,7 @@ pub fn welcome<L: Read + Write>(
     tell(link, &Frame::Done(()))
 }
 
-/// Handles the primary's next request. If it asks for the copy's directory, that is built at `dest`.
+/// Handles the primary's next request. A request to build the directory builds it at `dest`.
 pub fn receive<L: Read + Write>(
     link: &mut L,
     copy: &mut Replica,

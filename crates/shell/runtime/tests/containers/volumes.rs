@@ -221,7 +221,8 @@ async fn tracker_is_precise(kind: &str) {
     let mut scanner = Scanner::new(folder.clone());
     for script in [
         "true",
-        "chmod 600 many/1; touch -d 2001-01-01 many/2; truncate -s 9 many/3; rm many/4; chmod 700 .",
+        "chmod 600 many/1; touch -d 2001-01-01 many/2; truncate -s 9 many/3; rm many/4",
+        "chmod 700 . many/below",
         "ln many/5 many/below/link; mv many moved; echo more >>moved/5; ln -s table moved/below/s",
         "mkdir -p ../../new/dir; echo x >../../new/dir/file; mv ../../new .; mv moved/below ../..",
     ] {
