@@ -20,6 +20,7 @@ mod load;
 mod plug;
 mod postgres;
 mod registry;
+mod s3;
 mod traffic;
 mod turns;
 mod wait;
@@ -37,6 +38,7 @@ pub use load::{Arrived, Load};
 pub use plug::{Bank, Loss};
 pub use postgres::{MACHINE_IMAGE, MACHINE_MOUNT, import_machine};
 pub use registry::Registry;
+pub use s3::{S3_ENDPOINT, S3_KEY, serve_s3};
 pub use traffic::{
     Seen, ask_tcp, ask_udp, ask_with_word, connections, connects_to, in_namespace, udp_refused,
 };

@@ -79,6 +79,7 @@ async fn of_manager(cluster: ClusterApi) -> Result<ManagerFacts, Unavailable> {
     let counted = tokio::task::spawn_blocking(move || {
         let (view, latencies) = (cluster.snapshot(), cluster.latencies());
         let data = |kind| view.data_files().filter(|data| data.kind == kind).count() as u64;
+        let backed_up = view.cluster().and_then(|known| known.backup.as_ref()?.done);
         let mut facts = ManagerFacts {
             leader: cluster.is_led_here(),
             services: view.service_count() as u64,
@@ -90,6 +91,7 @@ async fn of_manager(cluster: ClusterApi) -> Result<ManagerFacts, Unavailable> {
             placement: latency(&latencies.placement),
             assignment: latency(&latencies.assignment),
             volumes: if cluster.is_led_here() { volumes(&cluster) } else { Vec::new() },
+            cluster_backup_age: backed_up.map(|done| cluster.now().since(done).0),
             ..ManagerFacts::default()
         };
         for node in view.nodes() {
@@ -114,6 +116,7 @@ fn volumes(cluster: &ClusterApi) -> Vec<metrics::VolumeFacts> {
                 node: one.node,
                 copy_age: one.copy_age_ms,
                 backup_age: one.backup_age_ms,
+                verify_age: one.verify_age_ms,
                 pause: round.map(|(pause, _)| pause),
                 round_bytes: round.map(|(_, bytes)| bytes),
                 has_status: !one.status.is_empty(),

@@ -33,6 +33,14 @@ impl Snapshot {
                     cluster.backup_key.clone_from(key);
                 }
             }),
+            Change::SetClusterBackup { expect, backup } => {
+                self.with_cluster(stamp, events, |cluster| {
+                    let present = cluster.backup.as_ref().map(|present| present.configured);
+                    if expect.is_none() || *expect == present {
+                        cluster.backup.clone_from(backup);
+                    }
+                })
+            }
             other => self.apply_network_change(stamp, other, events),
         }
     }

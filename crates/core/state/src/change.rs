@@ -191,6 +191,12 @@ pub enum Change {
     },
     /// Has no effect once there is one.
     SetBackupKey(types::Secret),
+    /// Replaces the scheduled cluster backup. With `expect`, it has no effect unless the present
+    /// one was configured at that time. From level 4 on.
+    SetClusterBackup {
+        expect: Option<Timestamp>,
+        backup: Option<Box<types::ClusterBackup>>,
+    },
     /// Takes in a task that began after the file of a restore. Its service takes over a newer
     /// template, and more replicas.
     AdoptTask {
@@ -260,6 +266,7 @@ impl Author {
             | Change::RotateNetworkKey { .. }
             | Change::SetJoinTokens { .. }
             | Change::SetUnlockKey(_)
+            | Change::SetClusterBackup { .. }
             | Change::BeginSuccession(_)
             | Change::CreateNode(_)
             | Change::UpdateNode { .. }

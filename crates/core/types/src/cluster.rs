@@ -102,6 +102,8 @@ pub struct Cluster {
     pub restored: Option<Restoration>,
     /// Password of the volumes' backups; empty until one is needed.
     pub backup_key: crate::Secret,
+    /// The scheduled cluster backup.
+    pub backup: Option<Box<crate::ClusterBackup>>,
 }
 
 /// A restore from a file, after which nodes may know more than the managers.

@@ -9,6 +9,7 @@ mod caller;
 mod capability;
 mod check;
 mod cluster;
+mod cluster_backup;
 mod constraint;
 mod container;
 mod container_id;
@@ -54,6 +55,7 @@ pub use check::{
     check_volume_name, from_config,
 };
 pub use cluster::{Cluster, ClusterSpec, Restoration, Succession};
+pub use cluster_backup::ClusterBackup;
 pub use constraint::{Comparison, Constraint, ConstraintKey, Matchable, Operator};
 pub use container::{
     BindOptions, ContainerSpec, DeviceMapping, DnsConfig, FileReference, Healthcheck, HostOptions,
@@ -103,7 +105,10 @@ pub use volume::{
     ArrivalKind, LocalVolume, LossGuard, NodeVolumes, ReplicaReport, ReplicaState, Scrub, Volume,
     VolumeArrival, VolumePhase,
 };
-pub use volume_job::{BackupState, JobOutcome, VolumeAction, VolumeJob};
+pub use volume_job::{
+    Attempts, BackupState, EmptyStart, Findings, JobOutcome, PruneResult, RepositoryId,
+    VerifyContainer, VerifyMount, VolumeAction, VolumeJob,
+};
 pub use volume_policy::{BackupKeep, BackupPolicy, VolumePolicy};
 
 /// When an object was made and last changed.

@@ -114,6 +114,8 @@ pub struct NodeVolumes {
     pub replicas: Vec<ReplicaReport>,
     /// Volumes of the cluster whose data a user has removed from this node.
     pub removed: Vec<VolumeId>,
+    /// The node can run jobs that have a [`VolumeJob::group`]. Earlier releases cannot.
+    pub runs_group_jobs: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

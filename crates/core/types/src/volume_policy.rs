@@ -17,8 +17,22 @@ pub const BACKUP_SCHEDULE: &str = "shoal.backup-schedule";
 pub const BACKUP_KEEP: &str = "shoal.backup-keep";
 pub const BACKUP_BEFORE: &str = "shoal.backup-before";
 pub const BACKUP_SECRET: &str = "shoal.backup-secret";
-const OF_BACKUPS: [&str; 5] =
-    [BACKUP_SCHEDULE, BACKUP_KEEP, BACKUP_BEFORE, BACKUP_SECRET, TIME_ZONE];
+pub const VERIFY_SCHEDULE: &str = "shoal.backup-verify-schedule";
+pub const VERIFY_COMMAND: &str = "shoal.backup-verify-command";
+const OF_BACKUPS: [&str; 7] = [
+    BACKUP_SCHEDULE,
+    BACKUP_KEEP,
+    BACKUP_BEFORE,
+    BACKUP_SECRET,
+    VERIFY_SCHEDULE,
+    VERIFY_COMMAND,
+    TIME_ZONE,
+];
+
+pub const KEEP_DEFAULT: &str = "7d 4w 12m";
+/// The shortest and the longest pause before a failed backup is tried again.
+pub const RETRY_FIRST: Millis = Millis::from_secs(10);
+pub const RETRY_LONGEST: Millis = Millis::from_secs(3_600);
 
 /// A task with a copied volume is killed this long after the last question that was answered.
 pub const LEASE: Millis = Millis::from_secs(15);
@@ -49,6 +63,9 @@ pub struct BackupPolicy {
     pub before: Option<String>,
     /// Name of the secret with the key of S3.
     pub secret: Option<String>,
+    pub verify_schedule: Option<Schedule>,
+    /// A shell command that checks the restored data, in a container of its own.
+    pub verify_command: Option<String>,
 }
 
 /// Numbers of hours, days, weeks, months and years of which the last backup is kept.
@@ -59,6 +76,20 @@ pub struct BackupKeep {
     pub weeks: u32,
     pub months: u32,
     pub years: u32,
+}
+
+impl BackupKeep {
+    /// Keeps every backup that either of the two keeps.
+    #[must_use]
+    pub fn union(self, other: Self) -> Self {
+        Self {
+            hours: self.hours.max(other.hours),
+            days: self.days.max(other.days),
+            weeks: self.weeks.max(other.weeks),
+            months: self.months.max(other.months),
+            years: self.years.max(other.years),
+        }
+    }
 }
 
 impl Default for VolumePolicy {
@@ -132,14 +163,7 @@ fn parse_backup(labels: &Labels) -> Result<Option<BackupPolicy>, Fault> {
         let stray = OF_BACKUPS.into_iter().find(|label| labels.contains_key(*label));
         return stray.map_or(Ok(None), |label| Err(needs(label, BACKUP)));
     };
-    let is_bucket =
-        target.strip_prefix("s3://").is_some_and(|rest| rest.starts_with(char::is_alphanumeric));
-    if !is_bucket && !target.starts_with('/') {
-        return Err(Fault::invalid(
-            BACKUP,
-            format!("`{target}`: write /FOLDER or s3://BUCKET/PREFIX"),
-        ));
-    }
+    let is_bucket = is_bucket(BACKUP, &target)?;
     let secret = labels.get(BACKUP_SECRET).cloned();
     match (is_bucket, &secret) {
         (true, None) => {
@@ -149,25 +173,44 @@ fn parse_backup(labels: &Labels) -> Result<Option<BackupPolicy>, Fault> {
         _ => {}
     }
     let text = |label: &str, default| labels.get(label).map_or(default, String::as_str);
-    let schedule = Schedule::parse(text(BACKUP_SCHEDULE, "@daily"), text(TIME_ZONE, ""))
-        .map_err(|message| Fault::invalid(BACKUP_SCHEDULE, message))?;
-    let keep = text(BACKUP_KEEP, "7d 4w 12m");
-    let keep = parse_keep(keep).ok_or_else(|| {
-        Fault::invalid(
-            BACKUP_KEEP,
-            format!("`{keep}`: write numbers with h, d, w, m or y, as in 7d 4w 12m"),
-        )
-    })?;
+    let schedule = |label: &str| {
+        Schedule::parse(text(label, "@daily"), text(TIME_ZONE, ""))
+            .map_err(|message| Fault::invalid(label, message))
+    };
+    let verify_schedule = labels.contains_key(VERIFY_SCHEDULE).then(|| schedule(VERIFY_SCHEDULE));
+    let verify_command = labels.get(VERIFY_COMMAND).cloned();
+    // An unset variable in a Compose file must not turn into a check that always passes.
+    if verify_command.as_ref().is_some_and(|command| command.trim().is_empty()) {
+        return Err(Fault::invalid(VERIFY_COMMAND, "write a command, or leave the label out"));
+    }
     Ok(Some(BackupPolicy {
         target,
-        schedule,
-        keep,
+        schedule: schedule(BACKUP_SCHEDULE)?,
+        keep: parse_keep(BACKUP_KEEP, text(BACKUP_KEEP, KEEP_DEFAULT))?,
         before: labels.get(BACKUP_BEFORE).cloned(),
         secret,
+        verify_schedule: verify_schedule.transpose()?,
+        verify_command,
     }))
 }
 
-fn parse_keep(text: &str) -> Option<BackupKeep> {
+/// Checks a backup target, and tells a bucket from a directory.
+pub(crate) fn is_bucket(field: &str, target: &str) -> Result<bool, Fault> {
+    let is_bucket =
+        target.strip_prefix("s3://").is_some_and(|rest| rest.starts_with(char::is_alphanumeric));
+    if !is_bucket && !target.starts_with('/') {
+        let message = format!("`{target}`: write /FOLDER or s3://BUCKET/PREFIX");
+        return Err(Fault::invalid(field, message));
+    }
+    Ok(is_bucket)
+}
+
+pub(crate) fn parse_keep(field: &str, text: &str) -> Result<BackupKeep, Fault> {
+    let message = || format!("`{text}`: write numbers with h, d, w, m or y, as in 7d 4w 12m");
+    read_keep(text).ok_or_else(|| Fault::invalid(field, message()))
+}
+
+fn read_keep(text: &str) -> Option<BackupKeep> {
     let mut keep = BackupKeep::default();
     for word in text.split_whitespace() {
         let (number, unit) = word.split_at_checked(word.len() - 1)?;

@@ -1,82 +1,143 @@
-//! Backups and restores: when they begin, and the stop of tasks around those that replace data.
+//! Backups, restores and verifications: when they begin, and their steps in a volume's record.
 //!
-//! Owns: the schedule, and the phases of a job. Does not know: how a node does it.
-//! Invariant: data is replaced only while no task has it.
+//! The volumes of a task share one job, and take each step in the same atom. Data is replaced only
+//! while no task has it. A restore changes nothing, not even a lost volume's primary, until the
+//! node has fetched the backup.
 
-use types::{JobOutcome, Volume, VolumeAction, VolumeJob, VolumePhase};
+mod outcome;
+mod request;
+mod schedule;
+mod status;
 
-use crate::Input;
+use types::{
+    ArrivalKind, JobOutcome, NodeId, Volume, VolumeAction, VolumeJob, VolumePhase, limits,
+};
+
+use self::outcome::{end, fail};
+pub use self::request::{JobRefusal, JobRequest, request_job};
+pub(crate) use self::status::{explain, status};
 use crate::group::{Group, is_in_use};
+use crate::{Input, failover, moves};
 
 pub(crate) fn decide(input: Input<'_>, group: &mut Group) {
-    group.volumes.iter_mut().for_each(|volume| decide_job(input, volume));
+    group.volumes.iter_mut().for_each(|volume| schedule::update_state(input, volume));
+    let mut busy: Vec<&mut Volume> =
+        group.volumes.iter_mut().filter(|volume| volume.job.is_some()).collect();
+    while let Some(first) = busy.pop() {
+        let Some(job) = first.job.clone() else { continue };
+        let is_shared = |other: &mut &mut Volume| job.group.contains(&other.id) && has(other, &job);
+        let mut members: Vec<&mut Volume> = busy.extract_if(.., is_shared).collect();
+        members.push(first);
+        step(input, &job, &mut members);
+    }
+    schedule::begin(input, group);
 }
 
 /// Called just before a volume gets another primary, and when its data goes missing.
 pub(crate) fn on_failover(input: Input<'_>, volume: &mut Volume, why: &str) {
-    end(input, volume, Err(why.to_owned()));
-}
-
-/// Lines about jobs and backups for the status column. Empty if all is well.
-pub(crate) fn status(_: Input<'_>, volume: &Volume) -> Vec<String> {
-    let running = volume.job.as_ref().map(|job| match job.action {
-        VolumeAction::Backup => "is being backed up".to_owned(),
-        _ => "is being restored".to_owned(),
+    let needs_no_data = volume.job.as_ref().is_some_and(|job| {
+        !job.group.is_empty()
+            && matches!(job.action, VolumeAction::Restore { .. } | VolumeAction::Verify)
     });
-    running.into_iter().collect()
-}
-
-/// Further lines about backups for `explain`.
-pub(crate) fn explain(_: Input<'_>, volume: &Volume) -> Vec<String> {
-    volume.backup_done.map(|at| format!("last backed up at {at}")).into_iter().collect()
-}
-
-fn decide_job(input: Input<'_>, volume: &mut Volume) {
-    let Some(job) = volume.job.clone() else { return begin_backup(input, volume) };
-    let reported =
-        input.replica(volume, Some(job.node)).and_then(|replica| replica.outcome.clone());
-    if let Some(outcome) = reported.filter(|outcome| outcome.number == job.number) {
-        return end(input, volume, outcome.result);
+    if !needs_no_data || volume.phase == VolumePhase::Replacing {
+        fail(input, volume, why);
     }
-    match volume.phase {
-        // Half of it may be done: the node finishes it when it returns.
-        VolumePhase::Replacing => {}
-        _ if input.is_lost(job.node) => {
-            end(input, volume, Err(format!("{} is down", input.view.node_name(job.node))))
+}
+
+/// `true` once every manager can store a [`types::BackupState`].
+fn has_state(input: Input<'_>) -> bool {
+    input.view.format_level() >= limits::VOLUME_SAFETY_LEVEL
+}
+
+/// `true` if jobs for the node may have a [`VolumeJob::group`].
+fn runs_group_jobs(input: Input<'_>, node: NodeId) -> bool {
+    has_state(input) && input.report(node).is_some_and(|report| report.volumes.runs_group_jobs)
+}
+
+fn has(volume: &Volume, job: &VolumeJob) -> bool {
+    volume.job.as_ref().is_some_and(|own| own.number == job.number && own.node == job.node)
+}
+
+fn is_rescued(volume: &Volume) -> bool {
+    volume.job.as_ref().is_some_and(|job| job.is_rescue)
+}
+
+fn reported<'a>(input: Input<'a>, volume: &Volume, job: &VolumeJob) -> Option<&'a JobOutcome> {
+    let outcome = input.replica(volume, Some(job.node))?.outcome.as_ref();
+    outcome.filter(|outcome| outcome.number == job.number)
+}
+
+fn step(input: Input<'_>, job: &VolumeJob, members: &mut [&mut Volume]) {
+    let outcomes: Option<Vec<&JobOutcome>> =
+        members.iter().map(|volume| reported(input, volume, job)).collect();
+    if let Some(outcomes) = outcomes.as_ref().filter(|all| all.iter().all(|one| !one.is_fetched)) {
+        return members
+            .iter_mut()
+            .zip(outcomes)
+            .for_each(|(one, outcome)| end(input, one, outcome));
+    }
+    // Half of it may be done, so the node has to finish it, if need be when it returns.
+    if members.iter().all(|volume| volume.phase == VolumePhase::Replacing) {
+        return;
+    }
+    if let Some(why) = find_obstacle(input, job, members) {
+        return members.iter_mut().for_each(|volume| fail(input, volume, &why));
+    }
+    if !job.action.replaces_data() {
+        return;
+    }
+    let is_ready = !job.fetches_first() || outcomes.is_some();
+    // Only a turn that began with stopped tasks may go on, because none can start from then on.
+    let mut can_replace = is_ready;
+    for volume in members.iter_mut() {
+        let is_stranded = failover::is_stranded(input, volume);
+        volume.job.iter_mut().for_each(|job| job.is_rescue = job.fetches_first() && is_stranded);
+        can_replace &= match volume.phase {
+            _ if is_rescued(volume) => failover::can_take_over(input, volume),
+            phase => phase == VolumePhase::Stopping && !is_in_use(input.view, volume),
+        };
+        match volume.phase {
+            VolumePhase::Open if is_ready && !is_stranded => volume.phase = VolumePhase::Stopping,
+            // The node has restarted, and is fetching the backup again.
+            VolumePhase::Stopping if !is_ready && !is_stranded => volume.phase = VolumePhase::Open,
+            _ => {}
         }
-        VolumePhase::Open if job.action.replaces_data() => volume.phase = VolumePhase::Stopping,
-        VolumePhase::Stopping if !is_in_use(input.view, volume) => {
-            volume.phase = VolumePhase::Replacing
-        }
-        _ => {}
+    }
+    if can_replace {
+        members.iter_mut().for_each(|volume| begin_replacing(input, job, volume));
     }
 }
 
-fn begin_backup(input: Input<'_>, volume: &mut Volume) {
-    let next =
-        volume.policy().backup.and_then(|backup| backup.schedule.next_after(volume.backup_tried));
-    let is_idle =
-        volume.phase == VolumePhase::Open && volume.target.is_none() && input.is_open(volume);
-    if next.is_some_and(|next| next <= input.now)
-        && is_idle
-        && input.local(&volume.name, volume.home).is_some()
-    {
-        let number = input.view.index() + 1;
-        volume.job =
-            volume.home.map(|node| VolumeJob { number, node, action: VolumeAction::Backup });
+/// Why the job cannot go on.
+fn find_obstacle(input: Input<'_>, job: &VolumeJob, members: &[&mut Volume]) -> Option<String> {
+    if input.is_lost(job.node) {
+        return Some(format!("{} is down", input.view.node_name(job.node)));
     }
+    let has_left = |volume: &&&mut Volume| {
+        volume.home != Some(job.node) && !failover::is_stranded(input, volume)
+    };
+    if let Some(volume) = members.iter().find(has_left) {
+        let primary = volume.home.map(|node| input.view.node_name(node)).unwrap_or_default();
+        return Some(format!("{} is available on {primary} now", volume.name));
+    }
+    // The other members are in this group, unless a service has stopped tying them together.
+    let is_elsewhere = |id: &&types::VolumeId| members.iter().all(|volume| volume.id != **id);
+    let has_job =
+        |id: &types::VolumeId| input.view.volumes().any(|one| one.id == *id && has(one, job));
+    let is_broken = !job.group.iter().filter(is_elsewhere).all(has_job);
+    is_broken.then(|| "the job of another volume of its task has ended".to_owned())
 }
 
-pub(crate) fn end(input: Input<'_>, volume: &mut Volume, result: Result<String, String>) {
-    let Some(job) = volume.job.take() else { return };
-    let is_backup = job.action == VolumeAction::Backup;
-    if is_backup {
-        volume.backup_tried = input.now;
-        volume.backup_done = result.is_ok().then_some(input.now).or(volume.backup_done);
+fn begin_replacing(input: Input<'_>, job: &VolumeJob, volume: &mut Volume) {
+    if is_rescued(volume) {
+        let moment = reported(input, volume, job).and_then(|outcome| outcome.findings.backup_time);
+        let moment = moment.unwrap_or(input.now).min(input.now);
+        // Other nodes keep what they have, as after an empty start. But there is no phase Opening,
+        // so no empty directory is ever made.
+        moves::arrive(input, volume, job.node, ArrivalKind::Empty);
+        volume.arrival.iter_mut().for_each(|arrival| arrival.copy_of = Some(moment));
+        // If the rename fails, this makes the volume count as missing instead of new.
+        volume.backup_done.get_or_insert(moment);
     }
-    let result = result.map_err(|why| {
-        format!("{}: {why}", if is_backup { "not backed up" } else { "not restored" })
-    });
-    (volume.phase, volume.outcome) =
-        (VolumePhase::Open, Some(JobOutcome { number: job.number, result }));
+    volume.phase = VolumePhase::Replacing;
 }

@@ -23,6 +23,7 @@ use types::{NodeId, Scrub, Volume, VolumeId, limits};
 
 pub use facts::{CONFIRMATION_MAX, Facts, NodeReport};
 pub use group::group_of;
+pub use jobs::{JobRefusal, JobRequest, request_job};
 pub use words::{check_start, check_target, explain, status};
 
 /// Everything that a decision reads.

@@ -82,7 +82,7 @@ fn decide_opening(input: Input<'_>, memory: &mut Memory, group: &mut Group) {
         }
         // The node has nothing to open: it marks the directory that it still has.
         volume.phase = VolumePhase::Open;
-        volume.outcome = Some(JobOutcome { number: 0, result: Err(format!("not moved: {why}")) });
+        volume.outcome = Some(JobOutcome::new(0, Err(format!("not moved: {why}"))));
     }
 }
 
@@ -194,7 +194,7 @@ fn give_up(input: Input<'_>, memory: &mut Memory, group: &mut Group, target: Nod
         if volume.job.is_none() && volume.phase != VolumePhase::Missing {
             volume.phase = VolumePhase::Open;
         }
-        volume.outcome = Some(JobOutcome { number: 0, result: Err(format!("not moved: {why}")) });
+        volume.outcome = Some(JobOutcome::new(0, Err(format!("not moved: {why}"))));
     }
 }
 

@@ -126,6 +126,9 @@ fn of_cluster(table: Table) -> Table {
 fn of_survival(table: Table) -> Table {
     table
         .on(POST, "/shoal/swarm/backup", Write, Admin, restore::backup)
+        .on(GET, "/shoal/swarm/backup/schedule", Read, View, restore::schedule_status)
+        .on(POST, "/shoal/swarm/backup/schedule", Write, Admin, restore::schedule)
+        .on(DELETE, "/shoal/swarm/backup/schedule", Write, Admin, restore::unschedule)
         .on(POST, "/shoal/swarm/restore", Here, Admin, restore::restore)
         .on(POST, "/shoal/swarm/rejoin", Here, Admin, restore::rejoin)
         .on(GET, "/shoal/swarm/unknown", Leader, View, restore::unknown)
@@ -137,6 +140,7 @@ fn of_survival(table: Table) -> Table {
         .on(POST, "/shoal/volumes/{}/start", Write, Admin, cluster::volumes::start)
         .on(POST, "/shoal/volumes/{}/use", Write, Admin, cluster::volumes::use_kept)
         .on(POST, "/shoal/volumes/{}/backup", Write, Deploy, cluster::volumes::backup)
+        .on(POST, "/shoal/volumes/{}/verify", Write, Deploy, cluster::volumes::verify)
         .on(POST, "/shoal/volumes/{}/restore", Write, Admin, cluster::volumes::restore)
         .on(GET, "/shoal/volumes/{}/backups", Leader, View, cluster::volumes::backups)
         .on(

@@ -9,9 +9,12 @@ use std::collections::BTreeSet;
 use base::Timestamp;
 use types::volume_policy::BackupKeep;
 
+use crate::Snapshot;
+
 /// Indexes of those to keep, of times in milliseconds with the oldest first. Only hours, days and
 /// so on that have a backup count.
-pub(crate) fn decide_kept(times: &[u64], keep: BackupKeep) -> BTreeSet<usize> {
+#[must_use]
+pub fn decide_kept(times: &[u64], keep: BackupKeep) -> BTreeSet<usize> {
     let recent = times.last().map_or(0, |last| last.saturating_sub(DAY));
     let mut kept: BTreeSet<usize> = (0..times.len()).filter(|at| times[*at] >= recent).collect();
     let periods = |time: u64| {
@@ -26,6 +29,30 @@ pub(crate) fn decide_kept(times: &[u64], keep: BackupKeep) -> BTreeSet<usize> {
         kept.extend(lasts.into_iter().take(count as usize));
     }
     kept
+}
+
+/// The backups to remove, given all of a volume with the oldest first, and the one just made.
+pub(crate) fn decide_expired(
+    mut all: Vec<Snapshot>,
+    keep: BackupKeep,
+    newest: &Snapshot,
+) -> Vec<Snapshot> {
+    // Later times come from a clock that was wrong. Those backups stay, and push out no others.
+    all.retain(|one| one.time_ms <= newest.time_ms);
+    let kept_of = |positions: Vec<usize>| {
+        let times: Vec<u64> = positions.iter().map(|at| all[*at].time_ms).collect();
+        decide_kept(&times, keep).into_iter().map(move |at| positions[at])
+    };
+    let (doubtful, sound): (Vec<usize>, Vec<usize>) =
+        (0..all.len()).partition(|at| all[*at].is_after_empty_start);
+    // Backups after an empty start push out no others either.
+    let mut kept: BTreeSet<usize> = kept_of(sound).collect();
+    kept.extend(kept_of((0..all.len()).collect()).filter(|at| all[*at].is_after_empty_start));
+    // The last backup before an empty start may be the only copy of the lost data. The backup
+    // after it stays too, because it is the evidence of the empty start.
+    let firsts = doubtful.into_iter().filter(|at| *at > 0 && !all[at - 1].is_after_empty_start);
+    kept.extend(firsts.flat_map(|at| [at - 1, at]));
+    (0..).zip(all).filter(|(at, _)| !kept.contains(at)).map(|(_, one)| one).collect()
 }
 
 const HOUR: u64 = 3_600_000;
@@ -44,5 +71,19 @@ mod tests {
         let kept: Vec<String> = decide_kept(&times, keep).into_iter().map(shown).collect();
         let expected = "01-31T12 02-28T12 03-01T12 03-08T12 03-09T12 03-10T12 03-11T00 03-11T12";
         assert_eq!(kept.join(" "), expected);
+    }
+
+    #[test]
+    fn the_last_backup_before_an_empty_start_never_expires() {
+        let keep = BackupKeep { days: 1, ..BackupKeep::default() };
+        let expired_days = |days: &[(u64, bool)], newest: usize| {
+            let all: Vec<Snapshot> =
+                days.iter().map(|(day, empty)| Snapshot::example(day * DAY, *empty, &[])).collect();
+            let expired = decide_expired(all.clone(), keep, &all[newest]);
+            expired.iter().map(|one| one.time_ms / DAY).collect::<Vec<_>>()
+        };
+        let days = [(1, false), (3, false), (5, true), (7, true), (9, false), (11, false)];
+        assert_eq!(expired_days(&days, 3), [1]);
+        assert_eq!(expired_days(&days, 5), [1, 7, 9]);
     }
 }

@@ -1,29 +1,61 @@
-//! Backups of folders in restic's repository format, version 2.
+//! Backups of directories in restic's repository format, version 2, in a directory or an S3 bucket.
 //!
-//! Owns: writing, listing, restoring and pruning, in a folder or a bucket of S3.
-//! Does not know: containers, schedules, where passwords are kept. Everything blocks.
-//! Invariant: packs are written before their index, and that before the snapshot; they are removed
-//! in the opposite order. So a repository is valid wherever the work breaks off.
+//! The crate knows nothing of containers, schedules or where passwords are kept. Every call blocks.
+//!
+//! Packs are written before their index, and the index before the snapshot. They are removed in the
+//! opposite order, so a repository is valid wherever the work is interrupted.
 
 mod blobs;
+mod check;
+mod choose;
 mod crypto;
+mod fetch;
+mod index;
 mod keep;
 mod lock;
 mod node;
+mod parallel;
 mod prune;
 mod repository;
 mod restore;
 mod s3;
 mod save;
+mod snapshot;
 mod target;
 
 use std::io;
 
+pub use crate::choose::{Choice, choose};
+pub use crate::keep::decide_kept;
 pub use crate::node::check_directory;
-pub use crate::repository::{Repository, Snapshot};
+pub use crate::repository::Repository;
 pub use crate::s3::{Bucket, BucketAccess};
-pub use crate::target::Target;
+pub use crate::save::{Saved, Source, save};
+pub use crate::snapshot::{Snapshot, Snapshots};
+pub use crate::target::{Listed, Target};
+
+/// Called between the steps of long work, also from other threads. An error ends the work.
+pub type Proceed<'a> = &'a (dyn Fn() -> io::Result<()> + Sync);
+
+/// A time that is further ahead than this comes from a clock that was wrong.
+pub const CLOCK_MARGIN_MS: u64 = 5 * 60 * 1_000;
 
 fn bad(problem: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, problem.into())
+}
+
+/// `true` if the server did not respond properly, which says nothing about the file in question.
+fn is_outage(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::HostUnreachable
+}
+
+/// Joins the first few names, for a message.
+#[must_use]
+pub fn some_of(names: &[String]) -> String {
+    const SHOWN: usize = 3;
+    let shown = names[..names.len().min(SHOWN)].join(", ");
+    match names.len().saturating_sub(SHOWN) {
+        0 => shown,
+        more => format!("{shown} and {more} more"),
+    }
 }

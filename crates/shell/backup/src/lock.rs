@@ -1,22 +1,27 @@
-//! Restic's locks.
+//! Restic's locks. A thread renews a lock for as long as it is held.
 //!
-//! Owns: taking, renewing and judging them. Does not know: what they guard.
-//! Invariant: work ends before others may take its lock for stale.
+//! The holder calls [`Lock::check`] before each step that relies on the lock, so that its work ends
+//! before others may take the lock for stale.
 
 use std::io;
-use std::time::Duration;
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::Repository;
-use crate::crypto::Id;
+use crate::crypto::{Id, random};
+use crate::target::Listed;
 
-/// Given back when it is dropped.
-pub(crate) struct Lock<'a> {
-    repository: &'a Repository,
-    file: LockFile,
-    id: Id,
+/// Released when it is dropped.
+pub(crate) struct Lock {
+    repository: Repository,
+    /// The present lock file and when it was written; `None` once the lock is released.
+    held: Arc<Mutex<Option<(Id, Timestamp)>>>,
+    /// Dropping this ends the renewals.
+    _renewing: SyncSender<()>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -29,76 +34,132 @@ struct LockFile {
     pid: u32,
 }
 
-impl LockFile {
-    fn own() -> io::Result<Self> {
-        Ok(Self {
-            time: Timestamp::now().to_string(),
-            exclusive: false,
-            hostname: nix::unistd::gethostname()?.to_string_lossy().into_owned(),
-            username: "shoal".into(),
-            pid: std::process::id(),
-        })
+impl Lock {
+    /// For adding and reading. Fails with `ResourceBusy` while somebody prunes.
+    pub(crate) fn shared(repository: &Repository) -> io::Result<Self> {
+        Self::take(repository, false)
     }
 
-    fn age(&self) -> SignedDuration {
-        self.time.parse().map_or(SignedDuration::ZERO, |time| Timestamp::now().duration_since(time))
-    }
-}
-
-impl<'a> Lock<'a> {
-    /// For adding. Fails with `ResourceBusy` while somebody prunes.
-    pub(crate) fn shared(repository: &'a Repository) -> io::Result<Self> {
-        Self::take(repository, LockFile::own()?)
+    /// For removing data. Fails with `ResourceBusy` while anybody else holds a lock.
+    pub(crate) fn exclusive(repository: &Repository) -> io::Result<Self> {
+        Self::take(repository, true)
     }
 
-    /// For removing. Fails with `ResourceBusy` while anybody else is at work.
-    pub(crate) fn exclusive(repository: &'a Repository) -> io::Result<Self> {
-        Self::take(repository, LockFile { exclusive: true, ..LockFile::own()? })
-    }
-
-    fn take(repository: &'a Repository, file: LockFile) -> io::Result<Self> {
-        let lock = Self { repository, id: repository.put_document(LOCKS, &file)?, file };
-        // Twice: a lock that is being renewed may escape one look.
+    fn take(repository: &Repository, exclusive: bool) -> io::Result<Self> {
+        let (own, written) = write(repository, exclusive)?;
+        let (renewing, released) = sync_channel(0);
+        let held = Arc::new(Mutex::new(Some((own, written))));
+        let lock = Self { repository: repository.clone(), held, _renewing: renewing };
+        // Twice, because a lock that is being renewed may escape one listing.
         for _ in 0..2 {
             std::thread::sleep(SETTLE);
-            for (id, other) in repository.documents::<LockFile>(LOCKS)? {
-                if other.age() > STALE {
-                    lock.remove(id);
-                } else if id != lock.id && (other.exclusive || lock.file.exclusive) {
-                    let LockFile { hostname, time, .. } = other;
-                    let words = format!("{hostname} has locked the repository at {time}");
-                    return Err(io::Error::new(io::ErrorKind::ResourceBusy, words));
-                }
-            }
+            check_others(repository, own, exclusive)?;
         }
+        let repository = repository.clone();
+        let held = Arc::clone(&lock.held);
+        std::thread::Builder::new().spawn(move || {
+            while released.recv_timeout(LOOK_PERIOD) == Err(RecvTimeoutError::Timeout) {
+                renew(&repository, &held, exclusive);
+            }
+        })?;
         Ok(lock)
     }
 
-    /// To be called between all steps of the work.
-    pub(crate) fn keep(&mut self) -> io::Result<()> {
-        let age = self.file.age();
-        if age > STALE - RENEWAL {
-            return Err(io::Error::other("the lock of the repository has run out"));
+    pub(crate) fn check(&self) -> io::Result<()> {
+        match *guard(&self.held) {
+            Some((_, written)) if is_fresh(written) => Ok(()),
+            _ => Err(io::Error::other("the lock on the repository has expired")),
         }
-        if age.abs() > RENEWAL {
-            self.file.time = Timestamp::now().to_string();
-            let next = self.repository.put_document(LOCKS, &self.file)?;
-            self.remove(self.id);
-            self.id = next;
-        }
-        Ok(())
-    }
-
-    /// One that stays becomes stale.
-    fn remove(&self, id: Id) {
-        let _ = self.repository.target.remove(&format!("{LOCKS}/{id}"));
     }
 }
 
-impl Drop for Lock<'_> {
+impl Drop for Lock {
     fn drop(&mut self) {
-        self.remove(self.id);
+        let held = guard(&self.held).take();
+        held.into_iter().for_each(|(id, _)| remove(&self.repository, id));
     }
+}
+
+/// Tries again while something is busy, for up to `limit` after the first failure.
+pub(crate) fn insist<T>(
+    limit: Duration,
+    mut attempt: impl FnMut() -> io::Result<T>,
+) -> io::Result<T> {
+    let mut since = None;
+    loop {
+        match attempt() {
+            Err(error)
+                if error.kind() == io::ErrorKind::ResourceBusy
+                    && since.get_or_insert_with(Instant::now).elapsed() < limit => {}
+            result => return result,
+        }
+        // The pause is random, so that two prunes do not keep colliding.
+        std::thread::sleep(Duration::from_millis(500 + 6 * u64::from(random::<1>()?[0])));
+    }
+}
+
+fn guard<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn age(time: Timestamp) -> SignedDuration {
+    Timestamp::now().duration_since(time)
+}
+
+fn is_fresh(written: Timestamp) -> bool {
+    age(written) <= STALE - RENEWAL
+}
+
+fn write(repository: &Repository, exclusive: bool) -> io::Result<(Id, Timestamp)> {
+    let now = Timestamp::now();
+    let file = LockFile {
+        time: now.to_string(),
+        exclusive,
+        hostname: nix::unistd::gethostname()?.to_string_lossy().into_owned(),
+        username: "shoal".into(),
+        pid: std::process::id(),
+    };
+    Ok((repository.put_document(LOCKS, &file)?, now))
+}
+
+/// An expired lock is not renewed, because others may have ignored it in the meantime.
+fn renew(repository: &Repository, held: &Mutex<Option<(Id, Timestamp)>>, exclusive: bool) {
+    let is_due = guard(held).is_some_and(|(_, at)| age(at).abs() > RENEWAL && is_fresh(at));
+    let Some(next) = is_due.then(|| write(repository, exclusive).ok()).flatten() else { return };
+    let obsolete = match guard(held).as_mut() {
+        Some(present) if is_fresh(present.1) => std::mem::replace(present, next).0,
+        _ => next.0,
+    };
+    remove(repository, obsolete);
+}
+
+fn check_others(repository: &Repository, own: Id, exclusive: bool) -> io::Result<()> {
+    let busy = |message: String| Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
+    let is_old = |file: &Listed| file.modified.is_some_and(|time| age(time) > STALE);
+    let locks = repository.documents::<LockFile>(LOCKS)?;
+    for (id, file, other) in locks.read.into_iter().filter(|(id, ..)| *id != own) {
+        // A lock from a clock that was ahead would never become stale by its own time.
+        let time = other.time.parse().ok().filter(|time| age(*time) > -RENEWAL);
+        if time.map_or_else(|| is_old(&file), |time| age(time) > STALE) {
+            remove(repository, id);
+        } else if other.exclusive || exclusive {
+            return busy(format!("{} has locked the repository at {}", other.hostname, other.time));
+        }
+    }
+    for (id, file) in locks.unreadable {
+        if is_old(&file) {
+            remove(repository, id);
+        } else if exclusive && file.size > 0 {
+            // An empty file is an upload that never finished, but this may be a backup's lock.
+            return busy(format!("cannot read {LOCKS}/{id}"));
+        }
+    }
+    Ok(())
+}
+
+/// A lock that cannot be removed becomes stale.
+fn remove(repository: &Repository, id: Id) {
+    let _ = repository.target.remove(&format!("{LOCKS}/{id}"));
 }
 
 const LOCKS: &str = "locks";
@@ -106,6 +167,8 @@ const LOCKS: &str = "locks";
 /// Restic's times.
 const STALE: SignedDuration = SignedDuration::from_mins(30);
 const RENEWAL: SignedDuration = SignedDuration::from_mins(5);
+
+const LOOK_PERIOD: Duration = Duration::from_secs(30);
 
 /// For a lock that was written at the same time to show.
 const SETTLE: Duration = Duration::from_millis(100);

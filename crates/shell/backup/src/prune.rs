@@ -1,92 +1,137 @@
-//! Removing old backups, and the data that only they had.
+//! Removes expired backups, and then the data that only they used.
 //!
-//! Owns: which packs go, and which are written anew. Does not know: which backups are old.
-//! Invariant: no data is removed unless every tree of every snapshot was read, whoever made it, and
-//! the index has all that they name.
+//! These are two steps because only the second needs the repository for itself. No data is removed
+//! unless every tree of every snapshot was read, whoever made it, and the packs that replace it
+//! have been read back.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
+use types::last_copy::{self, Deletion, Permit};
 use types::volume_policy::BackupKeep;
 
-use crate::blobs::{Blob, Blobs, Kind, Pack, pack_path};
+use crate::blobs::Blobs;
+use crate::check::find_damaged;
 use crate::crypto::Id;
-use crate::keep::decide_kept;
-use crate::lock::Lock;
-use crate::node::parse_directory;
-use crate::repository::{INDEX, SNAPSHOTS};
-use crate::{Repository, Snapshot, bad};
+use crate::fetch::{fetch, fetch_directories, require_all};
+use crate::index::{Blob, BlobKey, INDEX, Index, Kind, Pack, pack_path};
+use crate::keep::decide_expired;
+use crate::lock::{Lock, insist};
+use crate::{Proceed, Repository, Saved, Snapshot, bad, snapshot};
+
+/// Long enough for volumes that were backed up together to take turns.
+const LOCK_LIMIT: Duration = Duration::from_secs(3);
+
+/// Limits the memory for directories, of which all snapshots together may have millions.
+const TREES_AT_ONCE: usize = 4_096;
 
 impl Repository {
-    /// The volume's backups that `keep` does not ask for. Those with a later time than `last`, the
-    /// one that was made last, are of a clock that was wrong: they stay, and push out no others.
-    pub fn expired(
-        &self,
-        volume: &str,
-        keep: BackupKeep,
-        last: &Snapshot,
-    ) -> io::Result<Vec<Snapshot>> {
-        let mut all = self.snapshots(volume)?;
-        all.retain(|one| one.time_ms <= last.time_ms);
-        let kept = decide_kept(&all.iter().map(|one| one.time_ms).collect::<Vec<_>>(), keep);
-        Ok((0..).zip(all).filter(|(at, _)| !kept.contains(at)).map(|(_, one)| one).collect())
+    /// Removes the volume's backups that `keep` does not ask for, and returns their number. They
+    /// stay if `newest` has not been read back in full.
+    pub fn expire(&self, volume: &str, keep: BackupKeep, newest: &Saved) -> io::Result<usize> {
+        let deletion = Deletion::ExpiredBackups { is_newer_verified: newest.is_read_back };
+        let Ok(permit) = last_copy::check(deletion) else { return Ok(0) };
+        let expired = decide_expired(self.snapshots(volume)?.all, keep, &newest.snapshot);
+        self.forget(&expired, permit).map(|()| expired.len())
     }
 
-    /// Removes snapshots, and data that no other has. An error of `proceed` ends the work.
+    /// Removes snapshots. Their data stays until [`Self::prune`].
+    pub fn forget(&self, old: &[Snapshot], _permit: Permit) -> io::Result<()> {
+        old.iter().try_for_each(|one| self.target.remove(&snapshot::path(one.id)))
+    }
+
+    /// Removes the data that no snapshot uses, and replaces damaged packs and index files.
     ///
     /// # Errors
     /// `ResourceBusy` while somebody else uses the repository.
-    pub fn forget(&self, old: &[Snapshot], proceed: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
-        if old.is_empty() {
-            return Ok(());
-        }
-        let mut lock = Lock::exclusive(self)?;
-        let mut step = || proceed().and_then(|()| lock.keep());
-        old.iter().try_for_each(|one| self.target.remove(&format!("{SNAPSHOTS}/{}", one.id)))?;
-        let (mut blobs, mut found) = Blobs::load(self)?;
-        let used = used_blobs(&blobs, self.roots()?, &mut step)?;
-        for (id, all) in found.packs {
-            let is_used = |blob: &Blob| {
-                used.contains(&(blob.kind, blob.id))
-                    && blobs.pack_of(blob.kind, blob.id) == Some(id)
-            };
-            let own: Vec<Blob> = all.iter().copied().filter(is_used).collect();
-            let bytes = |some: &[Blob]| some.iter().map(|blob| u64::from(blob.length)).sum::<u64>();
-            // Moving more than is freed is not worth the traffic.
-            if 2 * bytes(&own) > bytes(&all) {
-                found.pack_files.remove(&id);
-                blobs.index(Pack { id, blobs: all })?;
-                continue;
-            }
-            for Blob { kind, id, .. } in own {
-                step()?;
-                blobs.add(kind, id, &blobs.get(kind, id)?)?;
-            }
+    pub fn prune(&self, proceed: Proceed<'_>) -> io::Result<()> {
+        let lock = insist(LOCK_LIMIT, || proceed().and_then(|()| Lock::exclusive(self)))?;
+        let step = || proceed().and_then(|()| lock.check());
+        let roots = self.roots()?;
+        let mut index = Index::load(self)?;
+        index.recover(self)?;
+        let used = self.used_blobs(&index, roots, &step)?;
+        // Of several copies of a blob only one stays, so it has to be a good one.
+        let duplicated = used.iter().filter(|key| index.places(**key).nth(1).is_some());
+        let doubtful =
+            duplicated.flat_map(|key| index.places(*key)).map(|(pack, _)| pack).collect();
+        let damaged = find_damaged(self, &doubtful, &step)?;
+        index.damaged.extend(damaged);
+
+        let (mut staying, moving) = plan(&index, &used);
+        let blobs = Mutex::new(Blobs::new(self, Index::default()));
+        let unread = fetch(self, &index, moving, &|key, plain| {
+            step()?;
+            blobs.lock().unwrap_or_else(PoisonError::into_inner).add(key, &plain)
+        })?;
+        // An unreadable pack may come back, or be repaired by hand.
+        staying.extend(unread.keys().flat_map(|key| index.places(*key)).map(|(pack, _)| pack));
+        let mut blobs = blobs.into_inner().unwrap_or_else(PoisonError::into_inner);
+        for id in &staying {
+            blobs.list_pack(Pack { id: *id, blobs: index.packs[id].clone() })?;
         }
         blobs.flush()?;
-        let indexes = found.index_files.iter().map(|id| format!("{INDEX}/{id}"));
-        let mut files = indexes.chain(found.pack_files.into_iter().map(pack_path));
-        files.try_for_each(|path| step().and_then(|()| self.target.remove(&path)))
-    }
-}
+        let written = blobs.index.packs.into_keys().collect();
+        if let Some(pack) = find_damaged(self, &written, &step)?.first() {
+            return Err(bad(format!(
+                "{} was damaged right after it was written",
+                pack_path(*pack)
+            )));
+        }
 
-fn used_blobs(
-    blobs: &Blobs<'_>,
-    mut waiting: Vec<Id>,
-    step: &mut dyn FnMut() -> io::Result<()>,
-) -> io::Result<BTreeSet<(Kind, Id)>> {
-    let mut used = BTreeSet::new();
-    while let Some(tree) = waiting.pop() {
-        if used.insert((Kind::Tree, tree)) {
+        // A blob without a place may be in one of the packs whose contents are unknown.
+        let is_complete = used.iter().all(|key| index.places(*key).next().is_some());
+        let is_obsolete =
+            |id: &&Id| !staying.contains(id) && (is_complete || index.packs.contains_key(id));
+        let packs = index.sizes.keys().filter(is_obsolete).map(|id| pack_path(*id));
+        let mut paths = index.files.iter().map(|id| format!("{INDEX}/{id}")).chain(packs);
+        paths.try_for_each(|path| step().and_then(|()| self.target.remove(&path)))
+    }
+
+    fn used_blobs(
+        &self,
+        index: &Index,
+        mut waiting: Vec<Id>,
+        step: Proceed<'_>,
+    ) -> io::Result<BTreeSet<BlobKey>> {
+        let mut used = BTreeSet::new();
+        while !waiting.is_empty() {
             step()?;
-            for node in parse_directory(&blobs.get(Kind::Tree, tree)?)? {
+            let batch = waiting.drain(waiting.len().saturating_sub(TREES_AT_ONCE)..);
+            let batch = batch.filter(|tree| used.insert((Kind::Tree, *tree))).collect();
+            let (directories, unread) = fetch_directories(self, index, &batch)?;
+            require_all(unread).map_err(|error| {
+                bad(format!(
+                    "{error}: find the damaged snapshot with `restic check`, and forget it"
+                ))
+            })?;
+            for node in directories.into_values().flatten() {
                 waiting.extend(node.subtree);
                 used.extend(node.content.into_iter().flatten().map(|id| (Kind::Data, id)));
             }
         }
+        Ok(used)
     }
-    match used.iter().find(|(kind, id)| blobs.pack_of(*kind, *id).is_none()) {
-        Some((_, id)) => Err(bad(format!("the repository lacks blob {id}: run `restic check`"))),
-        None => Ok(used),
+}
+
+/// Returns the packs that stay as they are, and the blobs to move out of the others.
+fn plan(index: &Index, used: &BTreeSet<BlobKey>) -> (BTreeSet<Id>, Vec<BlobKey>) {
+    let mut needed = BTreeMap::<Id, Vec<Blob>>::new();
+    for (pack, blob) in used.iter().filter_map(|key| index.places(*key).next()) {
+        needed.entry(pack).or_default().push(blob);
     }
+    let bytes = |blobs: &[Blob]| blobs.iter().map(|blob| u64::from(blob.length)).sum::<u64>();
+    let mut staying = BTreeSet::new();
+    let mut moving = Vec::new();
+    for (pack, blobs) in needed {
+        // Moving more than is freed is not worth the traffic.
+        if 2 * bytes(&blobs) > bytes(&index.packs[&pack]) && !index.damaged.contains(&pack) {
+            staying.insert(pack);
+        } else {
+            moving.extend(blobs.iter().map(Blob::key));
+        }
+    }
+    (staying, moving)
 }

@@ -1,122 +1,101 @@
-//! An opened repository.
+//! An opened repository: its configuration, its key, and the files that hold one document each.
 //!
-//! Owns: its configuration and key, the files that hold one document, and the list of snapshots.
-//! Does not know: packs. Invariant: a repository is begun only where none has been.
+//! A repository is created only in a place that has no trace of another one.
 
 use std::io::{self, Read};
+use std::sync::Arc;
 
-use base::Timestamp;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::crypto::{Id, Key, random};
-use crate::target::FILE_BYTES_MAX;
-use crate::{Target, bad};
+use crate::target::{FILE_BYTES_MAX, Listed};
+use crate::{Target, bad, is_outage, parallel};
 
+#[derive(Clone)]
 pub struct Repository {
-    pub(crate) target: Target,
-    pub(crate) key: Key,
+    pub(crate) target: Arc<Target>,
+    pub(crate) key: Arc<Key>,
+    id: Option<String>,
 }
 
-/// One backup of a volume.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Snapshot {
-    #[serde(rename = "ID")]
-    pub(crate) id: Id,
-    /// The moment of its data, in milliseconds since 1970.
-    pub time_ms: u64,
-    pub size_bytes: u64,
-    /// Bytes by which it made the repository grow.
-    pub added_bytes: u64,
-    #[serde(skip)]
-    pub(crate) tree: Id,
-}
-
-#[derive(Deserialize)]
-struct SnapshotFile {
-    time: String,
-    tree: Id,
-    paths: Option<Vec<String>>,
-    tags: Option<Vec<String>>,
-    #[serde(default)]
-    summary: Value,
-}
-
-impl std::fmt::Display for Snapshot {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{:.8} of {}", self.id.to_string(), Timestamp(self.time_ms))
-    }
+/// The files of one directory of a repository.
+pub(crate) struct Documents<T> {
+    pub(crate) read: Vec<(Id, Listed, T)>,
+    pub(crate) unreadable: Vec<(Id, Listed)>,
+    /// A file was removed between the listing and the reading.
+    pub(crate) has_changed: bool,
 }
 
 impl Repository {
     /// # Errors
-    /// `NotFound` where there is none.
+    /// `NotFound` where there is no repository.
     pub fn open(target: Target, password: &str) -> io::Result<Self> {
         let config = target.get(CONFIG, None)?;
-        let key = find_key(&target, password)?;
-        let config: Value = serde_json::from_slice(&target.about(CONFIG, key.open(&config))?)?;
-        if config["version"] != 2 {
-            return target.about(CONFIG, Err(bad(format!("version {}, not 2", config["version"]))));
-        }
-        Ok(Self { target, key })
+        let key = find_key(&target, password)?.or_else(|| {
+            // The key of a repository that Shoal created follows from the password, so a damaged
+            // key file does not lock us out.
+            Some(Key::derive(password, &target.name())).filter(|key| key.open(&config).is_ok())
+        });
+        let key = key.ok_or_else(|| other_password(&target))?;
+        let id = read_id(&target, &key, &config)?;
+        Ok(Self { target: Arc::new(target), key: Arc::new(key), id })
     }
 
+    /// Also replaces a damaged configuration, which gives the repository a new ID.
     pub fn open_or_create(target: Target, password: &str) -> io::Result<Self> {
-        // Before the look at the configuration: another node may be beginning it just now.
+        // Listed first, because another node may be creating the repository just now.
         let has_data = !target.list("data")?.is_empty();
-        match target.get(CONFIG, None) {
+        let config = match target.get(CONFIG, None) {
+            Ok(config) => Some(config),
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Err(_) if has_data => return target.about("data", Err(bad("files of no repository"))),
-            Err(_) => {}
-            Ok(_) => return Self::open(target, password),
+            Err(_) => None,
+        };
+        let mut repository = match config {
+            Some(_) => Self::open(target, password)?,
+            None => Self::create_key(target, password)?,
+        };
+        // Deriving a key takes long enough for another volume to write the configuration.
+        if repository.id.is_none() && repository.read_id()?.is_none() {
+            let id = Id(random()?);
+            let config = json!({ "version": 2, "id": id, "chunker_polynomial": POLYNOMIAL });
+            repository.target.put(CONFIG, repository.key.seal(config.to_string().as_bytes())?)?;
         }
-        if ids(&target, KEYS)?.is_empty() {
-            let file = Key::derive(password, &target.name()).wrap(password)?;
-            target.put(&format!("{KEYS}/{}", Id::of(&file)), file)?;
-        }
-        let key = find_key(&target, password)?;
-        let config = json!({ "version": 2, "id": Id(random()?), "chunker_polynomial": POLYNOMIAL });
-        target.put(CONFIG, key.seal(config.to_string().as_bytes())?)?;
-        Ok(Self { target, key })
+        repository.id = repository.read_id()?;
+        Ok(repository)
     }
 
-    /// Those that Shoal has made of a volume, the oldest first.
-    pub fn snapshots(&self, volume: &str) -> io::Result<Vec<Snapshot>> {
-        let mut own = Vec::new();
-        for (id, file) in self.documents::<SnapshotFile>(SNAPSHOTS)? {
-            if file.paths == Some(vec![format!("/{volume}")])
-                && file.tags.is_some_and(|tags| tags.iter().any(|tag| tag == TAG))
-            {
-                let time: jiff::Timestamp = file.time.parse().map_err(io::Error::other)?;
-                own.push(Snapshot {
-                    id,
-                    time_ms: time.as_millisecond().try_into().unwrap_or(0),
-                    size_bytes: file.summary["total_bytes_processed"].as_u64().unwrap_or(0),
-                    added_bytes: file.summary["data_added_packed"].as_u64().unwrap_or(0),
-                    tree: file.tree,
-                });
+    fn create_key(target: Target, password: &str) -> io::Result<Self> {
+        let key = match find_key(&target, password)? {
+            Some(key) => key,
+            None if !key_files(&target)?.is_empty() => {
+                // The file may have appeared only now.
+                find_key(&target, password)?.ok_or_else(|| other_password(&target))?
             }
+            None => {
+                let key = Key::derive(password, &target.name());
+                let file = key.wrap(password)?;
+                target.put(&format!("{KEYS}/{}", Id::of(&file)), file)?;
+                key
+            }
+        };
+        Ok(Self { target: Arc::new(target), key: Arc::new(key), id: None })
+    }
+
+    /// The ID that the repository had when it was opened; `None` if its configuration is damaged.
+    #[must_use]
+    pub fn id(&self) -> Option<&str> {
+        self.id.as_deref()
+    }
+
+    /// The ID as it is now; `None` if the configuration is missing or damaged.
+    pub fn read_id(&self) -> io::Result<Option<String>> {
+        match self.target.get(CONFIG, None) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            config => read_id(&self.target, &self.key, &config?),
         }
-        own.sort_by_key(|snapshot| snapshot.time_ms);
-        Ok(own)
-    }
-
-    /// The trees of all snapshots, also of those that restic has made.
-    pub(crate) fn roots(&self) -> io::Result<Vec<Id>> {
-        Ok(self.documents::<SnapshotFile>(SNAPSHOTS)?.iter().map(|(_, file)| file.tree).collect())
-    }
-
-    /// Writes a snapshot, and gives it its ID.
-    pub(crate) fn add_snapshot(&self, volume: &str, snapshot: Snapshot) -> io::Result<Snapshot> {
-        let Snapshot { time_ms, size_bytes, added_bytes, tree, .. } = snapshot;
-        let file = json!({
-            "time": base::time::rfc3339_ns(time_ms * 1_000_000), "tree": tree,
-            "paths": [format!("/{volume}")], "hostname": TAG, "username": "root", "tags": [TAG],
-            "summary": { "total_bytes_processed": size_bytes, "data_added_packed": added_bytes },
-        });
-        Ok(Snapshot { id: self.put_document(SNAPSHOTS, &file)?, ..snapshot })
     }
 
     pub(crate) fn put_document(&self, dir: &str, document: &impl Serialize) -> io::Result<Id> {
@@ -126,49 +105,83 @@ impl Repository {
         self.target.put(&format!("{dir}/{id}"), sealed).map(|()| id)
     }
 
-    pub(crate) fn documents<T: DeserializeOwned>(&self, dir: &str) -> io::Result<Vec<(Id, T)>> {
-        let mut all = Vec::new();
-        for id in ids(&self.target, dir)? {
-            let path = format!("{dir}/{id}");
-            let sealed = match self.target.get(&path, None) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound && dir != INDEX => continue,
-                sealed => sealed?,
-            };
-            let document = self.key.open(&sealed).and_then(|plain| match &plain[..] {
-                [COMPRESSED, packed @ ..] => {
-                    let text = zstd::Decoder::new(packed)?.take(FILE_BYTES_MAX);
-                    Ok(serde_json::from_reader(io::BufReader::new(text))?)
-                }
-                text => Ok(serde_json::from_slice(text)?),
-            });
-            all.push((id, self.target.about(&path, document)?));
+    pub(crate) fn document<T: DeserializeOwned>(&self, dir: &str, id: Id) -> io::Result<T> {
+        let path = format!("{dir}/{id}");
+        let sealed = self.target.get(&path, None)?;
+        let document = self.key.open(&sealed).and_then(|plain| match &plain[..] {
+            [COMPRESSED, packed @ ..] => {
+                let text = zstd::Decoder::new(packed)?.take(FILE_BYTES_MAX);
+                Ok(serde_json::from_reader(io::BufReader::new(text))?)
+            }
+            text => Ok(serde_json::from_slice(text)?),
+        });
+        self.target.about(&path, document)
+    }
+
+    /// Reads what can be read. Fails only if the target as a whole does.
+    pub(crate) fn documents<T: DeserializeOwned + Send>(
+        &self,
+        dir: &str,
+    ) -> io::Result<Documents<T>> {
+        let files = files(&self.target, dir)?;
+        let results = parallel::map(&files, |(id, _)| match self.document::<T>(dir, *id) {
+            Err(error) if is_outage(&error) => Err(error),
+            result => Ok(result),
+        })?;
+        let mut all = Documents { read: Vec::new(), unreadable: Vec::new(), has_changed: false };
+        for ((id, file), result) in files.into_iter().zip(results) {
+            match result {
+                Ok(document) => all.read.push((id, file, document)),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => all.has_changed = true,
+                Err(_) => all.unreadable.push((id, file)),
+            }
         }
         Ok(all)
     }
 }
 
-/// Files with other names are not the repository's.
-pub(crate) fn ids(target: &Target, dir: &str) -> io::Result<Vec<Id>> {
-    Ok(target.list(dir)?.into_iter().filter_map(|name| name.try_into().ok()).collect())
+/// Files with other names do not belong to the repository.
+pub(crate) fn files(target: &Target, dir: &str) -> io::Result<Vec<(Id, Listed)>> {
+    let with_id = |file: Listed| Some((file.name.clone().try_into().ok()?, file));
+    Ok(target.list(dir)?.into_iter().filter_map(with_id).collect())
 }
 
-fn find_key(target: &Target, password: &str) -> io::Result<Key> {
-    for id in ids(target, KEYS)?.into_iter().take(KEYS_MAX) {
-        if let Ok(key) = Key::unwrap(&target.get(&format!("{KEYS}/{id}"), None)?, password) {
-            return Ok(key);
+fn read_id(target: &Target, key: &Key, sealed: &[u8]) -> io::Result<Option<String>> {
+    let Ok(plain) = key.open(sealed) else { return Ok(None) };
+    let config: Value = serde_json::from_slice(&plain)?;
+    if config["version"] != 2 {
+        return target.about(CONFIG, Err(bad(format!("version {}, not 2", config["version"]))));
+    }
+    let id = config["id"].as_str().and_then(|id| Id::try_from(id.to_owned()).ok());
+    Ok(id.map(String::from))
+}
+
+fn key_files(target: &Target) -> io::Result<Vec<Id>> {
+    let written = files(target, KEYS)?.into_iter().filter(|(_, file)| file.size > 0);
+    Ok(written.map(|(id, _)| id).take(KEYS_MAX).collect())
+}
+
+fn find_key(target: &Target, password: &str) -> io::Result<Option<Key>> {
+    for id in key_files(target)? {
+        let file = target.get(&format!("{KEYS}/{id}"), None);
+        match file.and_then(|file| Key::unwrap(&file, password)) {
+            Ok(key) => return Ok(Some(key)),
+            Err(error) if is_outage(&error) => return Err(error),
+            Err(_) => {}
         }
     }
-    Err(bad(format!(
-        "{} has another password: add that of `shoal volume backups --key` with `restic key add`",
-        target.name()
-    )))
+    Ok(None)
 }
 
-pub(crate) const SNAPSHOTS: &str = "snapshots";
-pub(crate) const INDEX: &str = "index";
+fn other_password(target: &Target) -> io::Error {
+    bad(format!(
+        "{} has another password: add that of `shoal volume backups --key` with `restic key add`",
+        target.name()
+    ))
+}
+
 const CONFIG: &str = "config";
 const KEYS: &str = "keys";
-const TAG: &str = "shoal";
 
 /// First byte of a document that zstd has packed.
 const COMPRESSED: u8 = 2;

@@ -10,13 +10,16 @@ use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use md5::{Digest, Md5};
 use reqwest::{Client, RequestBuilder, Url};
 use rusty_s3::actions::ListObjectsV2;
 use rusty_s3::{Credentials, S3Action, UrlStyle};
 use tokio::runtime::Handle;
 
 use crate::bad;
-use crate::target::FILE_BYTES_MAX;
+use crate::target::{FILE_BYTES_MAX, Listed};
 
 /// A server, and the key for it.
 #[derive(Debug)]
@@ -103,9 +106,17 @@ impl Bucket {
     }
 
     pub(crate) fn put(&self, path: &str, bytes: Vec<u8>) -> io::Result<()> {
-        let url = self.bucket.put_object(Some(&self.key), &self.object(path)).sign(SIGNED_FOR);
+        // The server rejects an upload that does not match. MD5 is the checksum that every server
+        // supports, and buckets with Object Lock demand a checksum.
+        let checksum = STANDARD.encode(Md5::digest(&bytes));
+        let object = self.object(path);
+        let mut action = self.bucket.put_object(Some(&self.key), &object);
+        action.headers_mut().insert(CHECKSUM, &*checksum);
+        let url = action.sign(SIGNED_FOR);
         let bytes = bytes::Bytes::from(bytes);
-        self.ask(|| self.client.put(url.clone()).body(bytes.clone())).map(drop)
+        let request =
+            || self.client.put(url.clone()).header(CHECKSUM, &checksum).body(bytes.clone());
+        self.ask(request).map(drop)
     }
 
     pub(crate) fn get(&self, path: &str, part: Option<Range<u64>>) -> io::Result<Vec<u8>> {
@@ -122,18 +133,23 @@ impl Bucket {
         self.ask(|| self.client.delete(url.clone())).map(drop)
     }
 
-    pub(crate) fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        let (mut action, mut names) = (self.bucket.list_objects_v2(Some(&self.key)), Vec::new());
-        action.with_prefix(self.object(format!("{dir}/").trim_start_matches('/')));
+    /// The objects whose paths begin with `start`.
+    pub(crate) fn list(&self, start: &str) -> io::Result<Vec<Listed>> {
+        let mut action = self.bucket.list_objects_v2(Some(&self.key));
+        let mut files = Vec::new();
+        action.with_prefix(self.object(start));
         for _ in 0..PAGES_MAX {
             let page = self.ask(|| self.client.get(action.sign(SIGNED_FOR)))?;
             let page = ListObjectsV2::parse_response(&String::from_utf8_lossy(&page));
             let page = page.map_err(|error| bad(format!("the server's list: {error}")))?;
-            let own = page.contents.iter().filter_map(|object| object.key.rsplit('/').next());
-            names.extend(own.map(str::to_owned));
+            files.extend(page.contents.iter().map(|object| Listed {
+                name: object.key.rsplit('/').next().unwrap_or_default().to_owned(),
+                size: object.size.unwrap_or(0),
+                modified: object.last_modified.as_ref().and_then(|time| time.parse().ok()),
+            }));
             match page.next_continuation_token.filter(|token| !token.is_empty()) {
                 Some(token) => action.with_continuation_token(token),
-                None => return Ok(names),
+                None => return Ok(files),
             }
         }
         Err(bad("the server's list has no end"))
@@ -149,11 +165,16 @@ impl Bucket {
             // As a task, which a runtime that shuts down ends.
             let error = match self.runtime.block_on(self.runtime.spawn(send(request())))? {
                 Ok((200..300, body)) => return Ok(body),
-                Ok((status @ (408 | 429 | 500..), body)) => refusal(status, &body),
+                Ok((status @ (408 | 429 | 500..), body)) => refusal(status, &body).to_string(),
+                // The upload was damaged on its way.
+                Ok((400, body)) if error_code(&body) == "BadDigest" => {
+                    refusal(400, &body).to_string()
+                }
                 Ok((status, body)) => return Err(refusal(status, &body)),
-                Err(error) => io::Error::other(base::chain(&error.without_url()).to_string()),
+                Err(error) => base::chain(&error.without_url()).to_string(),
             };
-            std::thread::sleep(pauses.next().ok_or(error)?);
+            let outage = || io::Error::new(io::ErrorKind::HostUnreachable, error);
+            std::thread::sleep(pauses.next().ok_or_else(outage)?);
         }
     }
 }
@@ -166,14 +187,20 @@ async fn send(request: RequestBuilder) -> reqwest::Result<(u16, Vec<u8>)> {
     Ok((answer.status().as_u16(), body))
 }
 
-/// Only the code: the rest may repeat the request.
-fn refusal(status: u16, body: &[u8]) -> io::Error {
+fn error_code(body: &[u8]) -> String {
     let body = String::from_utf8_lossy(body);
     let code = body.split_once("<Code>").unwrap_or_default().1.chars();
-    let code: String = code.take_while(char::is_ascii_alphanumeric).take(64).collect();
+    code.take_while(char::is_ascii_alphanumeric).take(64).collect()
+}
+
+/// Only the code: the rest may repeat the request.
+fn refusal(status: u16, body: &[u8]) -> io::Error {
+    let code = error_code(body);
     let kind = if code == "NoSuchKey" { io::ErrorKind::NotFound } else { io::ErrorKind::Other };
     io::Error::new(kind, format!("the server answers {status} {code}"))
 }
+
+const CHECKSUM: &str = "content-md5";
 
 const NAMES: [&str; 6] = [
     "AWS_ACCESS_KEY_ID",

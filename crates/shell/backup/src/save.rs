@@ -1,27 +1,52 @@
-//! Making a snapshot of a folder that is in use.
+//! Makes snapshots of directories that are in use, all at the same moment.
 //!
-//! Owns: chunks of 1 MiB at fixed places, and the blocks that change while they are sent.
-//! Does not know: how changes are found.
-//! Invariant: a snapshot is one moment, as a round of a copy is. Later passes only put blocks
-//! aside, so that they catch up with a database that writes all over its files.
+//! Files are cut into chunks of 1 MiB at fixed offsets. Blocks that change during the upload are
+//! only put aside, so that later passes catch up with a database that writes all over its files.
+//!
+//! A snapshot is written only after its packs, or a sample of them, have been read back. If one is
+//! damaged, the directories are read once more, and the lost blobs are uploaded again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
-use std::time::{Duration, Instant};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use copy::{PIECE_BYTES, Scanner, Tree, Writers};
 
-use crate::blobs::{Blobs, Kind};
+use crate::blobs::Blobs;
 use crate::crypto::Id;
-use crate::lock::Lock;
+use crate::index::{BlobKey, INDEX, Index, Kind, pack_path};
+use crate::lock::{Lock, insist};
 use crate::node::{Node, write_directory};
-use crate::{Repository, Snapshot};
+use crate::{Proceed, Repository, Snapshot, bad, check};
+
+/// One directory to back up.
+pub struct Source<'a> {
+    pub repository: &'a Repository,
+    /// The snapshot has the path `/VOLUME`.
+    pub volume: &'a str,
+    pub directory: PathBuf,
+    /// The other volumes that belong to this moment, even if they cannot be backed up now.
+    pub group: Vec<String>,
+    pub is_after_empty_start: bool,
+    /// Read back all of the backup, however large it is.
+    pub reads_all: bool,
+}
+
+#[derive(Debug)]
+pub struct Saved {
+    pub snapshot: Snapshot,
+    /// Every pack of the backup was read back from the target.
+    pub is_read_back: bool,
+    /// Paths of damaged or missing files. This backup does not depend on them, but older ones may.
+    pub damaged: Vec<String>,
+}
 
 struct Saver<'a> {
-    lock: Lock<'a>,
+    source: &'a Source<'a>,
+    lock: Lock,
     blobs: Blobs<'a>,
     /// By object and number.
     chunks: BTreeMap<(u64, u64), Chunk>,
@@ -29,6 +54,10 @@ struct Saver<'a> {
     spool: File,
     spooled: u64,
     scratch: &'a Path,
+    /// The blobs of the snapshot.
+    used: BTreeSet<BlobKey>,
+    /// Packs that were read back and found intact.
+    intact: BTreeSet<Id>,
 }
 
 #[derive(Default)]
@@ -39,57 +68,163 @@ struct Chunk {
     patches: Vec<(usize, usize, u64)>,
 }
 
-impl Repository {
-    /// Saves `folder` as `/VOLUME`. Blocks that change meanwhile need room in `scratch`.
-    pub fn save(
-        &self,
-        volume: &str,
-        folder: &Path,
-        scratch: &Path,
-        writers: &mut dyn Writers,
-    ) -> io::Result<Snapshot> {
-        let lock = insist(LOCK_LIMIT, || writers.proceed().and_then(|()| Lock::shared(self)))?;
-        let (blobs, spool) = (Blobs::load(self)?.0, tempfile::tempfile_in(scratch)?);
-        let mut saver = Saver { lock, blobs, chunks: BTreeMap::new(), spool, spooled: 0, scratch };
-        let mut scanner = Scanner::new(folder.to_owned());
-        let round = insist(ROUND_LIMIT, || {
-            scanner.round(writers, &mut |object, at, bytes| saver.take(object, at, bytes))
-        })?;
-        let (sizes, mut contents) = (scanner.tree().sizes(), BTreeMap::new());
-        for (object, size) in &sizes {
-            let chunk =
-                |number| writers.proceed().and_then(|()| saver.finish(*object, number, *size));
+/// Backs up the sources in one freeze of `writers`, and returns a result for each. Blocks that
+/// change meanwhile need disk space in `scratch`.
+///
+/// # Errors
+/// The directories could not be captured. A target that fails affects only its own result.
+pub fn save(
+    sources: &[Source<'_>],
+    scratch: &Path,
+    writers: &mut dyn Writers,
+    proceed: Proceed<'_>,
+) -> io::Result<Vec<io::Result<Saved>>> {
+    let mut savers: Vec<io::Result<Saver<'_>>> =
+        sources.iter().map(|source| Saver::new(source, scratch, proceed)).collect();
+    let mut drafts = Vec::new();
+    for _ in 0..ATTEMPTS_MAX {
+        if savers.iter().all(Result::is_err) {
+            break;
+        }
+        let (scanners, time_ms) = capture(sources, &mut savers, writers)?;
+        drafts.clear();
+        for (saver, scanner) in savers.iter_mut().zip(&scanners) {
+            drafts.push(advance(saver, |saver| saver.draft(scanner.tree(), time_ms, proceed)));
+        }
+        if !drafts.iter().any(|draft| matches!(draft, Some(None))) {
+            break;
+        }
+    }
+    proceed()?;
+    let mut drafts = drafts.into_iter().map(Option::flatten);
+    let commit = |saver: io::Result<Saver<'_>>| {
+        let draft = drafts.next().flatten();
+        saver?.commit(draft)
+    };
+    Ok(savers.into_iter().map(commit).collect())
+}
+
+/// Takes a step with a saver that has not failed yet. An error replaces the saver.
+fn advance<'a, T>(
+    saver: &mut io::Result<Saver<'a>>,
+    step: impl FnOnce(&mut Saver<'a>) -> io::Result<T>,
+) -> Option<T> {
+    step(saver.as_mut().ok()?).map_err(|error| *saver = Err(error)).ok()
+}
+
+/// Hands the contents of all directories to their savers, and returns their common moment.
+fn capture(
+    sources: &[Source<'_>],
+    savers: &mut [io::Result<Saver<'_>>],
+    writers: &mut dyn Writers,
+) -> io::Result<(Vec<Scanner>, u64)> {
+    let mut scanners: Vec<Scanner> =
+        sources.iter().map(|source| Scanner::new(source.directory.clone())).collect();
+    let mut sink = |member: usize, object: u64, offset: u64, bytes: &[u8]| {
+        advance(&mut savers[member], |saver| saver.take(object, offset, bytes));
+        match &savers[member] {
+            Err(error) if savers.iter().all(Result::is_err) => {
+                Err(io::Error::other(error.to_string()))
+            }
+            _ => Ok(()),
+        }
+    };
+    let rounds = insist(ROUND_LIMIT, || {
+        let mut scanners: Vec<&mut Scanner> = scanners.iter_mut().collect();
+        Ok(copy::round_together(&mut scanners, writers, &mut sink)?)
+    })?;
+    Ok((scanners, rounds.first().map_or(0, |round| round.moment.0)))
+}
+
+impl<'a> Saver<'a> {
+    fn new(source: &'a Source<'a>, scratch: &'a Path, proceed: Proceed<'_>) -> io::Result<Self> {
+        let repository = source.repository;
+        let lock = insist(LOCK_LIMIT, || proceed().and_then(|()| Lock::shared(repository)))?;
+        Ok(Self {
+            source,
+            lock,
+            blobs: Blobs::new(repository, Index::load(repository)?),
+            chunks: BTreeMap::new(),
+            spool: tempfile::tempfile_in(scratch)?,
+            spooled: 0,
+            scratch,
+            used: BTreeSet::new(),
+            intact: BTreeSet::new(),
+        })
+    }
+
+    /// Uploads the rest of the captured data and checks it. Returns `None` if it found damage.
+    fn draft(
+        &mut self,
+        tree: &Tree,
+        time_ms: u64,
+        proceed: Proceed<'_>,
+    ) -> io::Result<Option<Snapshot>> {
+        self.used.clear();
+        let known_damage = self.blobs.index.damaged.len();
+        let root = self.put_files(tree, proceed);
+        self.chunks.clear();
+        self.spooled = 0;
+        if self.blobs.index.damaged.len() > known_damage {
+            return Ok(None);
+        }
+        let root = root?;
+        self.blobs.flush()?;
+        let unread = self.packs().difference(&self.intact).copied().collect();
+        // After damage in a sample, the other packs cannot be trusted either.
+        let is_suspect = known_damage > 0;
+        let picked = match self.source.reads_all || is_suspect {
+            true => unread,
+            false => check::sample(&self.blobs.index, &unread)?,
+        };
+        let damaged = check::find_damaged(self.source.repository, &picked, proceed)?;
+        self.intact.extend(picked.into_iter().filter(|pack| !damaged.contains(pack)));
+        self.blobs.index.damaged.extend(&damaged);
+        Ok(damaged.is_empty().then(|| Snapshot {
+            id: root,
+            time_ms,
+            size_bytes: tree.sizes().values().sum(),
+            added_bytes: self.blobs.added_bytes,
+            is_after_empty_start: self.source.is_after_empty_start,
+            group: self.source.group.clone(),
+            tree: root,
+        }))
+    }
+
+    /// The packs that the snapshot depends on.
+    fn packs(&self) -> BTreeSet<Id> {
+        let first_place = |key: &BlobKey| self.blobs.index.places(*key).next();
+        self.used.iter().filter_map(first_place).map(|(pack, _)| pack).collect()
+    }
+
+    fn commit(self, draft: Option<Snapshot>) -> io::Result<Saved> {
+        let index = &self.blobs.index;
+        let packs = index.damaged.iter().chain(&index.missing).map(|id| pack_path(*id));
+        let damaged: Vec<String> =
+            packs.chain(index.unreadable.iter().map(|id| format!("{INDEX}/{id}"))).collect();
+        let Some(draft) = draft else {
+            let target = self.source.repository.target.name();
+            let names = crate::some_of(&damaged);
+            return Err(bad(format!("{target} keeps returning damaged data: {names}")));
+        };
+        self.lock.check()?;
+        let snapshot = self.source.repository.add_snapshot(self.source.volume, draft)?;
+        Ok(Saved { snapshot, is_read_back: self.packs().is_subset(&self.intact), damaged })
+    }
+
+    fn put_files(&mut self, tree: &Tree, proceed: Proceed<'_>) -> io::Result<Id> {
+        let mut contents = BTreeMap::new();
+        for (object, size) in tree.sizes() {
+            let chunk = |number| proceed().and_then(|()| self.finish(object, number, size));
             let chunks = (0..size.div_ceil(PIECE_BYTES)).map(chunk);
-            contents.insert(*object, chunks.collect::<io::Result<Vec<Id>>>()?);
+            contents.insert(object, chunks.collect::<io::Result<Vec<Id>>>()?);
         }
-        let tree = saver.put_tree(volume, scanner.tree(), &contents)?;
-        saver.blobs.flush()?;
-        saver.lock.keep()?;
-        let (size_bytes, added_bytes) = (sizes.values().sum(), saver.blobs.added_bytes);
-        self.add_snapshot(
-            volume,
-            Snapshot { id: tree, time_ms: round.moment.0, size_bytes, added_bytes, tree },
-        )
+        self.used.extend(contents.values().flatten().map(|id| (Kind::Data, *id)));
+        self.put_tree(self.source.volume, tree, &contents)
     }
-}
 
-/// Tries again while something is busy, up to `limit` after the first failure.
-fn insist<T>(limit: Duration, mut attempt: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    let mut since = None;
-    loop {
-        match attempt() {
-            Err(error)
-                if error.kind() == io::ErrorKind::ResourceBusy
-                    && since.get_or_insert_with(Instant::now).elapsed() < limit => {}
-            result => return result,
-        }
-        std::thread::sleep(Duration::from_secs(2));
-    }
-}
-
-impl Saver<'_> {
     fn take(&mut self, object: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.lock.keep()?;
+        self.lock.check()?;
         let chunk = self.chunks.entry((object, offset / PIECE_BYTES)).or_default();
         let start = (offset % PIECE_BYTES) as usize;
         if start == 0 && chunk.base.is_none() && chunk.patches.is_empty() {
@@ -108,12 +243,12 @@ impl Saver<'_> {
     }
 
     fn finish(&mut self, object: u64, number: u64, size: u64) -> io::Result<Id> {
-        self.lock.keep()?;
+        self.lock.check()?;
         let length = (size - number * PIECE_BYTES).min(PIECE_BYTES) as usize;
         let Chunk { base, patches } = self.chunks.remove(&(object, number)).unwrap_or_default();
         let mut bytes = match base {
             Some((id, own)) if own == length && patches.is_empty() => return Ok(id),
-            Some((id, _)) => self.blobs.get(Kind::Data, id)?,
+            Some((id, _)) => self.blobs.get((Kind::Data, id))?,
             None => Vec::new(),
         };
         bytes.resize(PIECE_BYTES as usize, 0);
@@ -146,11 +281,16 @@ impl Saver<'_> {
     }
 
     fn put_directory(&mut self, backwards: Option<Vec<Node>>) -> io::Result<Id> {
-        self.lock.keep()?;
+        self.lock.check()?;
         let nodes = backwards.into_iter().flatten().rev().collect();
-        self.blobs.put(Kind::Tree, &write_directory(nodes)?)
+        let id = self.blobs.put(Kind::Tree, &write_directory(nodes)?)?;
+        self.used.insert((Kind::Tree, id));
+        Ok(id)
     }
 }
+
+/// One to find damage in a sample, one to find all of it, and one to replace it.
+const ATTEMPTS_MAX: usize = 3;
 
 /// For a prune to end, or the lock of one that was killed to become stale.
 const LOCK_LIMIT: Duration = Duration::from_secs(31 * 60);

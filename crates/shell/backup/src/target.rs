@@ -9,12 +9,23 @@ use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+
 use crate::s3::Bucket;
 
 #[derive(Debug)]
 pub enum Target {
     Folder(PathBuf),
     S3(Box<Bucket>),
+}
+
+/// A file in a listing.
+#[derive(Clone, Debug)]
+pub struct Listed {
+    /// Without its directory.
+    pub name: String,
+    pub size: u64,
+    pub(crate) modified: Option<jiff::Timestamp>,
 }
 
 impl Target {
@@ -39,24 +50,47 @@ impl Target {
         )
     }
 
-    /// Names, without their folders, of the files in `dir` and in the folders that it has.
-    pub fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+    /// Reads a whole file from the disk or the server, even if it was only just written.
+    pub fn get_uncached(&self, path: &str) -> io::Result<Vec<u8>> {
+        if let Self::Folder(root) = self
+            && let Ok(file) = File::open(root.join(path))
+        {
+            let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+        }
+        self.get(path, None)
+    }
+
+    /// The files in `dir` and in its immediate subdirectories.
+    pub fn list(&self, dir: &str) -> io::Result<Vec<Listed>> {
         self.about(
             dir,
             match self {
-                Self::Folder(root) => names(&root.join(dir), 1),
-                Self::S3(bucket) => bucket.list(dir),
+                Self::Folder(root) => list(&root.join(dir), 1),
+                Self::S3(bucket) => bucket.list(&format!("{dir}/")),
             },
         )
     }
 
+    /// The files at the top level whose names begin with `prefix`.
+    pub fn list_top(&self, prefix: &str) -> io::Result<Vec<Listed>> {
+        let all = match self {
+            Self::Folder(root) => list(root, 0),
+            Self::S3(bucket) => bucket.list(prefix),
+        };
+        Ok(self.about("", all)?.into_iter().filter(|file| file.name.starts_with(prefix)).collect())
+    }
+
+    /// Succeeds also if the file is gone already.
     pub fn remove(&self, path: &str) -> io::Result<()> {
         self.about(
             path,
             match self {
                 Self::Folder(root) => {
                     let path = root.join(path);
-                    fs::remove_file(&path).and_then(|()| sync_dir(path.parent().unwrap_or(root)))
+                    match fs::remove_file(&path) {
+                        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                        removed => removed.and_then(|()| sync_dir(path.parent().unwrap_or(root))),
+                    }
                 }
                 Self::S3(bucket) => bucket.remove(path),
             },
@@ -64,7 +98,8 @@ impl Target {
     }
 
     /// The same for each way to write it.
-    pub(crate) fn name(&self) -> String {
+    #[must_use]
+    pub fn name(&self) -> String {
         match self {
             Self::Folder(root) => root.components().collect::<PathBuf>().display().to_string(),
             Self::S3(bucket) => bucket.name(),
@@ -106,7 +141,7 @@ fn read(path: &Path, part: Range<u64>) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn names(dir: &Path, depth: u8) -> io::Result<Vec<String>> {
+fn list(dir: &Path, depth: u8) -> io::Result<Vec<Listed>> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
@@ -114,13 +149,23 @@ fn names(dir: &Path, depth: u8) -> io::Result<Vec<String>> {
     let mut all = Vec::new();
     for entry in entries {
         let entry = entry?;
-        match entry.file_type()?.is_dir() {
-            true if depth > 0 => all.extend(names(&entry.path(), depth - 1)?),
-            true => {}
-            false => all.extend(entry.file_name().into_string()),
+        if !entry.file_type()?.is_dir() {
+            all.extend(describe(&entry));
+        } else if depth > 0 {
+            all.extend(list(&entry.path(), depth - 1)?);
         }
     }
     Ok(all)
+}
+
+/// A file that cannot be examined is listed as empty, so that it counts as damaged, not as absent.
+fn describe(entry: &fs::DirEntry) -> Option<Listed> {
+    let metadata = fs::metadata(entry.path()).ok();
+    Some(Listed {
+        name: entry.file_name().into_string().ok()?,
+        size: metadata.as_ref().map_or(0, fs::Metadata::len),
+        modified: metadata.and_then(|metadata| metadata.modified().ok()?.try_into().ok()),
+    })
 }
 
 /// Of a file or a blob: the list of a directory with two million names.

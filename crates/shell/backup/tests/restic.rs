@@ -7,8 +7,10 @@ use std::io;
 use std::path::Path;
 use std::process::Command;
 
-use backup::{Repository, Snapshot, Target};
+use backup::{Repository, Saved, Snapshot, Source, Target};
 use copy::{Changes, NoWriters, Writers};
+use types::BackupKeep;
+use types::last_copy::Permit;
 
 const FILES: &str = r#"mkdir -p data/sub/empty && cd data
     head -c 3500000 /dev/urandom > big; ln big sub/link; : > none; truncate -s 3M holes
@@ -43,8 +45,38 @@ impl Place {
         sh(self.0.path(), script)
     }
 
+    fn source<'a>(&'a self, volume: &'a str) -> Source<'a> {
+        Source {
+            repository: &self.1,
+            volume,
+            directory: self.0.path().join(volume),
+            group: Vec::new(),
+            is_after_empty_start: false,
+            reads_all: false,
+        }
+    }
+
+    fn save_checked(&self, writers: &mut dyn Writers) -> Saved {
+        let saved = backup::save(&[self.source("data")], self.0.path(), writers, &|| Ok(()));
+        saved.unwrap().remove(0).unwrap()
+    }
+
     fn save(&self, writers: &mut dyn Writers) -> Snapshot {
-        self.1.save("data", &self.0.path().join("data"), self.0.path(), writers).unwrap()
+        self.save_checked(writers).snapshot
+    }
+
+    fn snapshots(&self) -> Vec<Snapshot> {
+        self.1.snapshots("data").unwrap().all
+    }
+
+    fn forget_and_prune(&self, old: &[Snapshot]) -> io::Result<()> {
+        self.1.forget(old, Permit::named_by_user()).and_then(|()| self.1.prune(&|| Ok(())))
+    }
+
+    fn check_restores(&self, snapshot: &Snapshot) {
+        self.sh("rm -rf ours");
+        self.restore(snapshot).unwrap();
+        self.check_same("ours");
     }
 
     fn restore(&self, snapshot: &Snapshot) -> io::Result<()> {
@@ -85,7 +117,7 @@ fn restic_restores_a_folder_that_changed_while_it_was_saved() {
         "echo changed | dd of=data/big bs=1 seek=1048572 conv=notrunc",
     ];
     let snapshot = place.save(&mut Busy(&place, scripts));
-    assert_eq!(place.1.snapshots("data").unwrap(), std::slice::from_ref(&snapshot));
+    assert_eq!(place.snapshots(), std::slice::from_ref(&snapshot));
     place.sh("restic check --read-data && restic restore latest --verify --target theirs");
     place.restore(&snapshot).unwrap();
     for folder in ["ours", "theirs/data"] {
@@ -104,8 +136,8 @@ fn pruning_leaves_the_data_of_all_other_snapshots() {
     assert!((1 << 20..1_060_000).contains(&second.added_bytes), "{second:?}");
     place.sh("echo own > foreign; restic backup foreign; truncate -s 1M data/big");
     let last = place.save(&mut NoWriters);
-    place.1.forget(&[first, second], &|| Ok(())).unwrap();
-    assert_eq!(place.1.snapshots("data").unwrap(), std::slice::from_ref(&last));
+    place.forget_and_prune(&[first, second]).unwrap();
+    assert_eq!(place.snapshots(), std::slice::from_ref(&last));
     place.sh("test $(cat repo/data/*/* | wc -c) -lt 1100000");
     place.sh("restic check --read-data && restic prune --max-unused 0");
     assert_eq!(place.sh("restic dump latest /foreign --path $PWD/foreign"), "own\\n");
@@ -115,10 +147,10 @@ fn pruning_leaves_the_data_of_all_other_snapshots() {
 
 #[test]
 fn nothing_is_pruned_during_a_backup() {
-    struct Pruner<'a>(&'a Repository, Vec<Snapshot>);
+    struct Pruner<'a>(&'a Place, Vec<Snapshot>);
     impl Writers for Pruner<'_> {
         fn freeze(&mut self) -> io::Result<Changes> {
-            let error = self.0.forget(&self.1, &|| Ok(())).unwrap_err();
+            let error = self.0.forget_and_prune(&self.1).unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::ResourceBusy);
             NoWriters.freeze()
         }
@@ -130,8 +162,10 @@ fn nothing_is_pruned_during_a_backup() {
         }
     }
     let place = Place::new();
-    place.save(&mut Pruner(&place.1, vec![place.save(&mut NoWriters)]));
-    assert_eq!(place.1.snapshots("data").unwrap().len(), 2);
+    let last = place.save(&mut Pruner(&place, vec![place.save(&mut NoWriters)]));
+    // Snapshots go without the exclusive lock, but the data that the new one reuses has stayed.
+    assert_eq!(place.snapshots(), std::slice::from_ref(&last));
+    place.check_restores(&last);
 }
 
 #[test]
@@ -163,4 +197,110 @@ fn damage_and_foreign_places_are_refused() {
             Repository::open_or_create(Target::Folder(place.0.path().join(folder)), "other");
         assert!(opened.err().unwrap().to_string().contains(words));
     }
+}
+
+/// A name that a file of a repository could have.
+const NAME: &str = "0000000000000000000000000000000000000000000000000000000000000000";
+const LARGEST_PACK: &str = "$(ls -S repo/data/*/* | head -1)";
+
+#[test]
+fn empty_files_block_only_the_prune() {
+    let place = Place::new();
+    let first = place.save(&mut NoWriters);
+    let directories = "locks snapshots index keys data/00";
+    place.sh(&format!("cd repo; mkdir -p data/00; for d in {directories}; do : > $d/{NAME}; done"));
+    place.sh("echo new > data/new");
+    let last = place.save(&mut NoWriters);
+    let listed = place.1.snapshots("data").unwrap();
+    assert_eq!((listed.all.len(), listed.unreadable), (2, vec![format!("snapshots/{NAME}")]));
+    place.check_restores(&last);
+    let error = place.forget_and_prune(&[first]).unwrap_err().to_string();
+    assert!(error.contains(&format!("snapshots/{NAME}")), "{error}");
+    place.sh(&format!("rm repo/snapshots/{NAME} repo/keys/{NAME}"));
+    place.forget_and_prune(&[]).unwrap();
+    place.sh(&format!("rm repo/locks/{NAME}; restic check --read-data"));
+}
+
+#[test]
+fn a_repository_is_read_without_its_index_key_file_and_configuration() {
+    let place = Place::new();
+    let snapshot = place.save(&mut NoWriters);
+    let open = || Repository::open(Target::Folder(place.0.path().join("repo")), "word").unwrap();
+    place.sh("truncate -s 9 repo/index/*");
+    place.check_restores(&snapshot);
+    place.forget_and_prune(&[]).unwrap();
+    place.sh("restic check --read-data; cp -a repo/keys keys; truncate -s 9 repo/keys/*");
+    assert_eq!(open().id(), place.1.id());
+    place.sh("cp keys/* repo/keys; : > repo/config");
+    assert_eq!((open().id(), open().snapshots("data").unwrap().all), (None, vec![snapshot]));
+}
+
+#[test]
+fn a_backup_uploads_damaged_data_again_and_a_prune_keeps_the_good_copy() {
+    for damage in [
+        format!("truncate -s -1000 {LARGEST_PACK}"),
+        format!("echo damage | dd of={LARGEST_PACK} bs=1 seek=99999 conv=notrunc"),
+    ] {
+        let place = Place::new();
+        let first = place.save(&mut NoWriters);
+        place.sh(&damage);
+        let saved = place.save_checked(&mut NoWriters);
+        assert!(saved.is_read_back && saved.damaged.len() == 1, "{saved:?}");
+        place.check_restores(&first);
+        place.forget_and_prune(&[]).unwrap();
+        place.sh("restic check --read-data");
+        assert_eq!(place.save_checked(&mut NoWriters).damaged, [""; 0]);
+    }
+}
+
+#[test]
+fn backups_expire_only_after_a_newer_one_was_read_back() {
+    let place = Place::new();
+    place.sh("for y in 2001 2002; do restic backup --tag shoal --time \"$y-01-01 00:00:00\" \
+        --stdin --stdin-filename data <data/big; done");
+    let keep = BackupKeep { years: 2, ..BackupKeep::default() };
+    let mut saved = place.save_checked(&mut NoWriters);
+    for (is_read_back, expired) in [(false, 0), (true, 1)] {
+        saved.is_read_back = is_read_back;
+        assert_eq!(place.1.expire("data", keep, &saved).unwrap(), expired);
+        assert_eq!(place.snapshots().len(), 3 - expired);
+    }
+}
+
+#[test]
+fn a_restore_holds_a_lock_and_survives_a_prune_that_ignores_it() {
+    let place = Place::new();
+    let first = place.save(&mut NoWriters);
+    place.sh("truncate -s 1M data/big");
+    let last = place.save(&mut NoWriters);
+    let once = std::sync::Once::new();
+    let prune = || {
+        once.call_once(|| {
+            place.sh("rm repo/locks/*");
+            place.forget_and_prune(std::slice::from_ref(&first)).unwrap();
+        });
+        Ok(())
+    };
+    place.1.restore(&last, &place.0.path().join("ours"), &prune).unwrap();
+    assert!(once.is_completed());
+    place.check_same("ours");
+}
+
+#[test]
+fn a_group_shares_one_moment_and_a_broken_target_fails_alone() {
+    let place = Place::new();
+    place.sh("mkdir log third; echo entry > log/file");
+    let broken = Target::Folder(place.0.path().join("broken"));
+    let broken = Repository::open_or_create(broken, "word").unwrap();
+    place.sh(": > broken/data");
+    let sources = [
+        Source { group: vec!["log".into()], ..place.source("data") },
+        Source { repository: &broken, ..place.source("third") },
+        place.source("log"),
+    ];
+    let saved = backup::save(&sources, place.0.path(), &mut NoWriters, &|| Ok(())).unwrap();
+    assert_eq!(saved.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, false, true]);
+    let [data, log] = ["data", "log"].map(|name| place.1.snapshots(name).unwrap());
+    let choice = backup::choose(&data, std::slice::from_ref(&log), None, u64::MAX).unwrap();
+    assert_eq!(choice.others, [Some(log.all[0].clone())]);
 }

@@ -58,6 +58,7 @@ impl InitPlan {
             succession: None,
             restored: None,
             backup_key: types::Secret(manager::fresh_unlock_key()?),
+            backup: None,
             format_level: types::limits::FORMAT_LEVEL,
             epoch: 1,
             data_path_port: u32::from(data_path_port),

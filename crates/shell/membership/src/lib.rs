@@ -10,6 +10,7 @@ mod alone;
 mod callers;
 mod calls;
 mod checks;
+mod cluster_backup;
 mod data_path;
 mod describe;
 mod found;
@@ -56,10 +57,13 @@ use types::{
 use wire::v1;
 use wiring::{ManagerPart, Parts};
 
+pub use backup::Snapshots;
 pub use calls::{CallAnswerer, Connection};
+pub use cluster_backup::{fetch_cluster_backup, schedule_cluster_backup};
 pub use describe::Machine;
 pub use images::REGISTRY_MAX;
 pub use manager::ClusterApi;
+pub use node_volumes::list_backups;
 pub use requests::{FirstManager, InitOptions, JoinOptions, JoinedNode};
 pub use restore::export_cluster;
 pub use settings::SwarmDir;
@@ -320,6 +324,7 @@ impl Node {
                 keep_membership(Arc::clone(&node), orders),
                 node.keep_guests(),
                 node.keep_images(),
+                node.keep_cluster_backups(),
                 volumes
             );
         });

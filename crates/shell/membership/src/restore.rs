@@ -40,7 +40,7 @@ pub async fn export_cluster(cluster: &ClusterApi, key: &str) -> Result<Vec<u8>, 
         .ok_or_else(|| Fault::new(ErrorCode::Internal, "the file could not be sealed"))
 }
 
-fn parse_key(text: &str) -> Result<DataKey, Fault> {
+pub(crate) fn parse_key(text: &str) -> Result<DataKey, Fault> {
     let key: UnlockKey = text
         .parse()
         .map_err(|_| Fault::invalid("key", "write all of the line that begins with SWMKEY-1-"))?;

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use agent::VolumeEnds;
+use backup::Snapshots;
 use futures::future::BoxFuture;
 use ports::peers::PeerStream;
 use ports::volumes::{OpenPeer, VolumeLinks, VolumeOrder};
@@ -77,13 +78,11 @@ impl Node {
     }
 
     /// The backups of a volume whose home this node is.
-    pub async fn volume_backups(&self, name: &str) -> Result<impl serde::Serialize + use<>, Fault> {
+    pub async fn volume_backups(&self, name: &str) -> Result<Snapshots, Fault> {
         let missing = || {
             Fault::new(ErrorCode::NotFound, format!("this node has no volume {name} of the swarm"))
         };
-        node_volumes::list_backups(
-            &self.volume_order(|volume| volume.name == name).ok_or_else(missing)?,
-        )
-        .await
+        let order = self.volume_order(|volume| volume.name == name).ok_or_else(missing)?;
+        node_volumes::list_backups(order.volume, order.backup_keys).await
     }
 }

@@ -53,6 +53,8 @@ pub struct ManagerFacts {
     pub assignment: Latency,
     /// Only the leader knows them.
     pub volumes: Vec<VolumeFacts>,
+    /// Milliseconds since the last scheduled cluster backup succeeded.
+    pub cluster_backup_age: Option<u64>,
 }
 
 /// A volume of the cluster. Times are milliseconds.
@@ -62,6 +64,7 @@ pub struct VolumeFacts {
     pub node: String,
     pub copy_age: Option<u64>,
     pub backup_age: Option<u64>,
+    pub verify_age: Option<u64>,
     pub pause: Option<u64>,
     pub round_bytes: Option<u64>,
     /// Bound of the writes that its last failover lost.

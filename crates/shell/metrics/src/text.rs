@@ -132,6 +132,14 @@ impl Writer<'_> {
         self.gauge("swarm_manager_secrets_total", help, facts.secrets)?;
         let help = "The number of configs in the cluster object store";
         self.gauge("swarm_manager_configs_total", help, facts.configs)?;
+        self.family(
+            "shoal_cluster_backup_age",
+            "Age of the last scheduled cluster backup",
+            Some(&Unit::Seconds),
+            MetricType::Gauge,
+            facts.cluster_backup_age.map(|millis| (Vec::new(), millis)),
+            |millis| ConstGauge::new(millis as f64 / 1_000.0),
+        )?;
         self.volumes(&facts.volumes)?;
         self.latencies(facts)
     }
@@ -143,9 +151,12 @@ impl Writer<'_> {
                 Some((vec![("volume", one.name.clone()), ("node", one.node.clone())], figure(one)?))
             })
         };
-        let times: [(&str, &str, Figure); 4] = [
+        let times: [(&str, &str, Figure); 5] = [
             ("shoal_volume_copy_age", "Age of the copy", |one| one.copy_age),
             ("shoal_volume_backup_age", "Age of the last backup", |one| one.backup_age),
+            ("shoal_volume_verify_age", "Time since a backup was last verified", |one| {
+                one.verify_age
+            }),
             ("shoal_volume_pause", "Time that the last round froze the containers", |one| {
                 one.pause
             }),

@@ -94,7 +94,8 @@ impl Node {
             if is_readable { copy::free_bytes(self.runtime.volumes_dir())? } else { 0 };
         self.report.send_modify(|report| {
             let (replicas, removed) = (self.replicas(), removed.into_iter().collect());
-            *report = Some(NodeVolumes { free_bytes, local, replicas, removed });
+            *report =
+                Some(NodeVolumes { free_bytes, local, replicas, removed, runs_group_jobs: true });
         });
         Ok(())
     }
@@ -121,7 +122,9 @@ impl Node {
             }
             Some(found) => (found.generation, status.step.unwrap_or(found.state)),
             None if status.failure.is_some() => (volume?.generation, ReplicaState::Open),
-            None if status.problem.is_some() => (0, ReplicaState::Partial),
+            None if status.problem.is_some() || status.outcome.is_some() => {
+                (0, ReplicaState::Partial)
+            }
             None => return None,
         };
         // A copy can be opened only where no container has a volume of its name.

@@ -36,6 +36,8 @@ pub struct BackupKeys {
     pub password: Secret,
     /// Content of the secret that `shoal.backup-secret` names; `None`: there is no such secret.
     pub target_secret: Option<Secret>,
+    /// Sent during a verification, if this node may run `shoal.backup-verify-command`.
+    pub verify: Option<types::VerifyContainer>,
 }
 
 /// An answer of a holder, which prolongs the lease of the home's tasks.

@@ -5,6 +5,7 @@
 //! one rename, under the name that a pull of it would have.
 
 mod step;
+mod throwaway;
 
 use std::fs::{self, File};
 use std::io;

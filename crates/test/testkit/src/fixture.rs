@@ -290,6 +290,7 @@ fn cluster(spec: ClusterSpec) -> Cluster {
         succession: None,
         restored: None,
         backup_key: types::Secret::default(),
+        backup: None,
         format_level: types::limits::FORMAT_LEVEL,
         epoch: 1,
         data_path_port: 4789,

@@ -57,6 +57,7 @@ mod standalone_networks;
 mod storm;
 mod tls;
 mod unknown_image;
+mod volume_backups;
 mod volume_data;
 mod volume_failover;
 mod volume_places;

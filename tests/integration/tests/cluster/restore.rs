@@ -1,6 +1,8 @@
 //! All managers are lost, and the cluster comes back from one file.
 
-use integration::{Answer, Host, IMAGE, Lab, SHORT, booted, containers, load_image, wait_until};
+use integration::{
+    Answer, Host, IMAGE, LONG, Lab, SHORT, booted, containers, load_image, wait_until,
+};
 
 use crate::shared_images::{make, run};
 
@@ -163,4 +165,52 @@ fn a_node_follows_only_one_of_two_restores() {
     .unwrap();
     run(first, "node promote h4");
     wait_until("two managers", SHORT, || Ok(run(first, "node ls").contains("Reachable"))).unwrap();
+}
+
+#[test]
+fn a_scheduled_backup_shows_its_failures_and_brings_the_cluster_back_on_an_empty_host() {
+    let lab = booted(2).unwrap();
+    let (first, second) = (lab.host(1), lab.host(2));
+    let shoal = |host: &Host, line: &str| host.shoal(&line.split(' ').collect::<Vec<_>>()).unwrap();
+    run(first, &format!("swarm init --advertise-addr {}", first.address()));
+    run(first, "secret create before /etc/passwd");
+    let [key, share, away] = ["key", "share", "away"].map(|name| lab.folder().join(name));
+    let schedule = format!("swarm backup --key-file {} --schedule @daily", key.display());
+    assert!(shoal(first, "swarm backup --status").failure().unwrap().contains("no cluster backup"));
+    assert!(
+        shoal(first, &format!("{schedule} s3://vault")).failure().unwrap().contains("--secret")
+    );
+    run(first, &format!("{schedule} {}", share.display()));
+    assert!(run(first, "info").contains(" s ago"));
+    let secret_key = std::fs::read_to_string(&key).unwrap();
+    assert!(!run(first, "swarm backup --status").contains(secret_key.trim()));
+
+    // A day later, the share is not mounted at first.
+    run(first, "secret create after /etc/passwd");
+    first.stop().unwrap();
+    std::fs::rename(&share, &away).unwrap();
+    first.start_off_by("+1d");
+    first.start().unwrap();
+    wait_until("the failure", LONG, || {
+        Ok(shoal(first, "swarm backup --status").failure()?.contains("mount the share"))
+    })
+    .unwrap();
+    assert!(!share.exists());
+    std::fs::rename(&away, &share).unwrap();
+    wait_until("the retry", LONG, || shoal(first, "swarm backup --status").ok().map(|_| true))
+        .unwrap();
+
+    first.kill().unwrap();
+    second.stop().unwrap();
+    second.start_off_by("+1d");
+    second.start().unwrap();
+    let (address, key, share) = (second.address(), key.display(), share.display());
+    let said =
+        run(second, &format!("swarm restore --advertise-addr {address} --key-file {key} {share}"));
+    assert!(said.starts_with(&format!("Restored from {share}/swarm-")), "{said}");
+    assert_eq!(run(second, "secret ls -q").lines().count(), 2);
+    run(second, "swarm backup --schedule off");
+    assert!(
+        shoal(second, "swarm backup --status").failure().unwrap().contains("no cluster backup")
+    );
 }

@@ -1,12 +1,11 @@
 //! The data of volumes: it goes with its task, and nothing replaces it without keeping it.
 
 use std::fs;
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::path::PathBuf;
 use std::time::Instant;
 
 use integration::{
-    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, joined, wait_until,
+    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, S3_KEY, import_machine, joined, wait_until,
 };
 
 use crate::metrics::{PORT, Scrape};
@@ -191,35 +190,18 @@ fn a_full_holder_says_so_and_catches_up_later() {
     assert!(read(holder, "data", "large") == "x".repeat(1 << 20));
 }
 
-/// Starts SeaweedFS in the host's namespace, with the bucket `vault`; it ends with the lab.
-fn serve_s3(lab: &Lab, host: &Host) -> bool {
-    let weed =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../../target/clients/seaweedfs/bin/weed");
-    if !weed.exists() {
+/// Starts an S3 server on the host, and creates the secret `key` for it.
+pub(crate) fn serve_s3(lab: &Lab, host: &Host) -> bool {
+    let Some(credentials) = integration::serve_s3(lab, host).unwrap() else {
         testkit::skip("S3 is replaced by a directory: tests/integration/servers gets SeaweedFS");
         return false;
-    }
-    let dir = lab.folder().join("s3");
-    fs::create_dir(&dir).unwrap();
-    let mut command = Command::new("nsenter");
-    command.arg(format!("--net={}", host.netns().display())).arg("env").args(KEY).arg(weed);
-    command.args("server -s3 -ip=127.0.0.1 -master.telemetry=false -master.peers=none".split(' '));
-    command.args(["-master.volumeSizeLimitMB=64", "-volume.max=32", "-dir"]).arg(&dir);
-    command.args(["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]).current_dir(&dir);
-    let mut server = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    std::thread::spawn(move || server.wait());
-    let make = "-sf --noproxy * --aws-sigv4 aws:amz:us-east-1:s3 -u someone:secret-word -X PUT \
-        -H x-amz-content-sha256:UNSIGNED-PAYLOAD http://127.0.0.1:8333/vault";
-    let make: Vec<&str> = make.split(' ').collect();
-    wait_until("the bucket", LONG, || host.inside("curl", &make)?.ok().map(|_| true)).unwrap();
-    let secret = lab.folder().join("key");
-    fs::write(&secret, KEY.join("\n") + "\nAWS_ENDPOINT_URL=http://127.0.0.1:8333").unwrap();
+    };
+    let secret = lab.folder().join("credentials");
+    fs::write(&secret, credentials).unwrap();
     save_as_windows(&secret);
     ok(lab.host(1), &format!("secret create key {}", secret.display()));
     true
 }
-
-const KEY: [&str; 2] = ["AWS_ACCESS_KEY_ID=someone", "AWS_SECRET_ACCESS_KEY=secret-word"];
 
 #[test]
 fn backups_in_s3_are_restored_by_shoal_and_by_restic() {
@@ -261,7 +243,7 @@ fn backups_in_s3_are_restored_by_shoal_and_by_restic() {
     wait_for_starts(home, 2);
 
     let password = format!("RESTIC_PASSWORD={}", ok(manager, "volume backups --key").trim());
-    let restic = [KEY[0], KEY[1], &password, "restic", "--no-cache", "-r", repository];
+    let restic = [S3_KEY[0], S3_KEY[1], &password, "restic", "--no-cache", "-r", repository];
     let restic =
         |args: &[&str]| home.inside("env", &[&restic, args].concat()).unwrap().ok().unwrap();
     restic(&["check", "--read-data"]);
@@ -273,6 +255,12 @@ fn backups_in_s3_are_restored_by_shoal_and_by_restic() {
     fs::rename(home.data_dir().join("volumes/data"), lab.folder().join("gone")).unwrap();
     wait_for_column(manager, "Status", "its data is missing on h2");
     assert!(ok(manager, "volume start data --accept-loss").contains("began empty"));
-    ok(manager, "volume restore data");
+    wait_for_column(manager, "Status", "backups are paused");
+    fs::write(file(home, "data", "note"), "after the loss").unwrap();
+    wait_until("the task", LONG, || {
+        manager.shoal(&["volume", "backup", "data"])?.ok().map(|_| true)
+    })
+    .unwrap();
+    assert!(ok(manager, "volume restore data").contains("made after an empty start"));
     assert_eq!(read(home, "data", "note"), "two");
 }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)] // helpers of tests, outside a test function
 
+mod jobs;
 mod safety;
 
 use std::sync::Arc;
@@ -314,7 +315,7 @@ fn a_backup_is_due_once_and_its_failure_is_shown() {
     let job = scene.settle().job.unwrap();
     assert_eq!(job.action, VolumeAction::Backup);
     scene.has("a", ReplicaState::Open).outcome =
-        Some(types::JobOutcome { number: job.number, result: Err("full".into()) });
+        Some(types::JobOutcome::new(job.number, Err("full".into())));
     let volume = scene.settle();
     assert_eq!(
         (status(scene.input(), &volume), volume.backup_done),

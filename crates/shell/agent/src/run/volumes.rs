@@ -143,6 +143,7 @@ fn read(orders: &[v1::VolumeOrder]) -> Vec<VolumeOrder> {
         let keys = |password| BackupKeys {
             password: Secret(password),
             target_secret: form.target_secret.map(Secret),
+            verify: form.verify.map(Into::into),
         };
         Some(VolumeOrder {
             volume: volume.ok()?,
@@ -166,7 +167,9 @@ where
         mut forms: Vec<v1::VolumeOrder>,
     ) -> Result<(), DbError> {
         let orders = read(&forms);
-        forms.iter_mut().for_each(|form| (form.password, form.target_secret) = (None, None));
+        for form in &mut forms {
+            (form.password, form.target_secret, form.verify) = (None, None, None);
+        }
         if forms != self.stored.volumes {
             self.fetch_ahead(&forms);
             self.stored.volumes = forms;

@@ -5,6 +5,7 @@
 //! Invariant: several names on one command line are all tried; the errors are printed at the end.
 
 mod authority;
+mod backup_schedule;
 pub(crate) mod build;
 pub(crate) mod builder;
 pub(crate) mod compose;

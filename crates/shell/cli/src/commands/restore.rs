@@ -30,10 +30,25 @@ const ARRIVAL_POLL: Duration = Duration::from_millis(200);
 pub(crate) struct Backup {
     /// File with the key; it is made if it does not exist [default: print a new key]
     #[arg(long, value_name = "FILE")]
-    key_file: Option<PathBuf>,
-    /// File to write
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
+    pub(super) key_file: Option<PathBuf>,
+    /// Have the leader write a backup now and on this cron schedule (@daily), or stop it with `off`
+    #[arg(long, value_name = "CRON")]
+    schedule: Option<String>,
+    /// Time zone of the schedule, such as Europe/Berlin [default: UTC]
+    #[arg(long, value_name = "ZONE", requires = "schedule")]
+    pub(super) timezone: Option<String>,
+    /// Hours, days, weeks, months and years of which one backup is kept [default: 7d 4w 12m]
+    #[arg(long, value_name = "POLICY", requires = "schedule")]
+    pub(super) keep: Option<String>,
+    /// Secret with the credentials for a target in S3
+    #[arg(long, value_name = "NAME", requires = "schedule")]
+    pub(super) secret: Option<String>,
+    /// Show the schedule and the last result; the exit code is 1 if the last attempt failed
+    #[arg(long, conflicts_with_all = ["key_file", "schedule", "file"])]
+    status: bool,
+    /// File to write; with --schedule, a directory on the managers or s3://BUCKET/PREFIX
+    #[arg(value_name = "FILE", required_unless_present_any = ["schedule", "status"])]
+    pub(super) file: Option<PathBuf>,
 }
 
 #[derive(clap::Args, Debug)]
@@ -43,7 +58,10 @@ pub(crate) struct Restore {
     key_file: Option<PathBuf>,
     #[command(flatten)]
     addresses: Addresses,
-    /// File that `swarm backup` wrote
+    /// File with the credentials for S3, in the same form as the secret of `swarm backup --secret`
+    #[arg(long, value_name = "FILE")]
+    s3_credentials: Option<PathBuf>,
+    /// File that `swarm backup` wrote, or the directory or s3://BUCKET/PREFIX of scheduled backups
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
@@ -69,39 +87,82 @@ struct Unknown {
 }
 
 pub(super) async fn backup(daemon: &mut Daemon, args: &Backup) -> Result<(), CliError> {
-    if args.key_file.as_deref().is_some_and(|key| resolved(key) == resolved(&args.file)) {
+    match (&args.schedule, &args.file) {
+        (Some(schedule), _) => super::backup_schedule::set(daemon, args, schedule).await,
+        (None, Some(path)) if !args.status => write_file(daemon, args, path).await,
+        (None, _) => super::backup_schedule::status(daemon).await,
+    }
+}
+
+/// A new key is saved in `key_file`, or printed if there is none.
+pub(super) fn read_or_create_key(key_file: Option<&Path>) -> Result<String, CliError> {
+    match key_file.filter(|path| path.exists()) {
+        Some(path) => read_text("--key-file", path),
+        None => new_key().and_then(|key| hand_over(&key, key_file).map(|()| key)),
+    }
+}
+
+fn new_key() -> Result<String, CliError> {
+    let key =
+        pki::UnlockKey::generate().ok_or_else(|| CliError::failed("no key could be drawn"))?;
+    Ok(key.text().to_string())
+}
+
+fn hand_over(key: &str, key_file: Option<&Path>) -> Result<(), CliError> {
+    match key_file {
+        Some(path) => save(path, format!("{key}\n").as_bytes()),
+        None => print_line(format!(
+            "Keep this key apart from the file. It is shown only now:\n\n    {key}\n"
+        )),
+    }
+}
+
+async fn write_file(daemon: &mut Daemon, args: &Backup, path: &Path) -> Result<(), CliError> {
+    if args.key_file.as_deref().is_some_and(|key| resolved(key) == resolved(path)) {
         return Err(CliError::usage("--key-file", "name another file than that of the backup"));
     }
     // A rename would take the place of a device.
-    if args.file.metadata().is_ok_and(|meta| !meta.is_file()) {
+    if path.metadata().is_ok_and(|meta| !meta.is_file()) {
         return Err(CliError::usage("FILE", "name a regular file"));
     }
+    if is_bucket(path) {
+        return Err(CliError::usage("FILE", "backups go to S3 only with --schedule"));
+    }
     let known = args.key_file.as_deref().filter(|path| path.exists());
-    let key = match known {
-        Some(path) => read_text("--key-file", path)?,
-        None => pki::UnlockKey::generate()
-            .ok_or_else(|| CliError::failed("no key could be drawn"))?
-            .text()
-            .to_string(),
-    };
+    let key = known.map_or_else(new_key, |path| read_text("--key-file", path))?;
     let mut body = send(daemon, "/shoal/swarm/backup", &key, Body::default()).await?.into_body();
     let mut file = Vec::new();
     while let Some(piece) = piece(&mut body).await? {
         file.extend_from_slice(&piece);
     }
-    match &args.key_file {
-        Some(_) if known.is_some() => {}
-        Some(path) => save(path, format!("{key}\n").as_bytes())?,
-        None => print_line(format!(
-            "Keep this key apart from the file. It is shown only now:\n\n    {key}\n"
-        ))?,
+    if known.is_none() {
+        hand_over(&key, args.key_file.as_deref())?;
     }
-    save(&args.file, &file)?;
-    print_line(format!("The swarm is saved in {}.", args.file.display()))
+    save(path, &file)?;
+    print_line(format!("The swarm is saved in {}.", path.display()))
+}
+
+fn is_bucket(path: &Path) -> bool {
+    path.to_str().is_some_and(|text| text.starts_with("s3://"))
+}
+
+/// The place where the daemon is to look for the backup, if any, and the body of the request.
+fn source(args: &Restore) -> Result<(Option<String>, Vec<u8>), CliError> {
+    match (&args.s3_credentials, is_bucket(&args.file)) {
+        (Some(credentials), true) => {
+            Ok((Some(args.file.display().to_string()), load(credentials)?))
+        }
+        (None, true) => Err(CliError::usage("--s3-credentials", "is needed for a backup in S3")),
+        (Some(_), false) => Err(CliError::usage("--s3-credentials", "needs s3://BUCKET/PREFIX")),
+        (None, false) if args.file.is_dir() => {
+            Ok((Some(resolved(&args.file).display().to_string()), Vec::new()))
+        }
+        (None, false) => Ok((None, load(&args.file)?)),
+    }
 }
 
 pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), CliError> {
-    let file = load(&args.file)?;
+    let (from, file) = source(args)?;
     let key = match &args.key_file {
         Some(path) => read_text("--key-file", path)?,
         None => super::login::secret("Enter the key of the file: ")?,
@@ -113,9 +174,11 @@ pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), C
         ("advertise-addr", Some(&*addresses.advertise_addr)),
         ("data-path-addr", Some(&*addresses.data_path_addr)),
         ("availability", availability.as_ref().map(|value| value.get_name())),
+        ("from", from.as_deref()),
     ]);
     let path = format!("/shoal/swarm/restore?{options}");
     let answer: Value = read(send(daemon, &path, &key, engine::full(file)).await?).await?;
+    answer["Source"].as_str().filter(|source| !source.is_empty()).map_or(Ok(()), print_line)?;
     print_line("The swarm is restored: this node is its only manager.")?;
     let hours = types::limits::RESTORE_WINDOW.0 / 3_600_000;
     print_line(format!(
@@ -202,7 +265,7 @@ fn differences(service: &str, templates: &Value) -> String {
     text.join("\n")
 }
 
-async fn send(
+pub(super) async fn send(
     daemon: &mut Daemon,
     path: &str,
     key: &str,

@@ -38,7 +38,9 @@ pub(crate) enum Command {
     Unlock,
     /// Show the certificate of the cluster's authority, or let another one take over
     Ca(Ca),
-    /// Write the whole cluster to one sealed file, while it runs
+    /// Write the whole cluster to one encrypted file, once or on a schedule
+    ///
+    /// Example: shoal swarm backup --schedule @daily --key-file swarm.key /mnt/backup/swarm
     Backup(restore::Backup),
     /// Bring a cluster back from its file, with this node as the only manager
     Restore(restore::Restore),

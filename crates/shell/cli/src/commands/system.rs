@@ -194,6 +194,12 @@ pub(super) async fn info(
     {
         print(&format!(" {line}\n"))?;
     }
+    if format.is_none()
+        && info.swarm.control_available
+        && let Some(line) = super::backup_schedule::info_line(daemon).await
+    {
+        print(&format!(" {line}\n"))?;
+    }
     for warning in warnings(&info) {
         eprintln!("WARNING: {warning}");
     }

@@ -47,7 +47,7 @@ pub use service::{
 pub use swarm::{Init, Join, JoinTokens, KeyLag, NetworkKeys, Swarm, SwarmSpec, UnlockKey};
 pub use task::{AttachedNetwork, Attachment, ContainerStatus, PortStatus, Task, TaskStatus};
 pub use types::{container_id, container_id_of, task_of_container};
-pub use volume::ClusterVolume;
+pub use volume::{ClusterBackupStatus, ClusterVolume, UNREADABLE_HEADER};
 
 /// Version of an object, which an update must name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

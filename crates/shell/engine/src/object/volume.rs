@@ -19,9 +19,31 @@ pub struct ClusterVolume {
     pub copied: bool,
     pub backup_target: Option<String>,
     pub backup_age_ms: Option<u64>,
+    /// Time since `volume verify` last succeeded.
+    pub verify_age_ms: Option<u64>,
     pub size_bytes: Option<u64>,
     /// The reason why its data was put aside.
     pub kept: Option<String>,
     /// Empty when all is well.
     pub status: String,
+}
+
+/// The response header that names the snapshot files which a list of backups had to skip.
+pub const UNREADABLE_HEADER: &str = "shoal-unreadable";
+
+/// The scheduled cluster backup, without its key.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct ClusterBackupStatus {
+    pub target: String,
+    pub schedule: String,
+    pub time_zone: String,
+    pub keep: String,
+    /// Time since the last success.
+    pub age_ms: Option<u64>,
+    pub file: String,
+    /// Why the last attempt failed.
+    pub error: Option<String>,
+    /// Milliseconds since 1970.
+    pub next_ms: Option<u64>,
 }

@@ -6,6 +6,7 @@
 //! Invariant: what is answered as done is replicated.
 
 mod checks;
+mod cluster_backup;
 pub mod containers;
 mod data_files;
 mod events;
@@ -45,6 +46,8 @@ pub use nodes::NodeFacts;
 pub use services::{completed, counts};
 pub use settings::{JoinTokens, fresh_unlock_key, replace_join_tokens, settings_of};
 pub use survivors::fingerprint;
+
+pub use ::volumes::JobRequest;
 
 /// The cluster through one manager. Clones share everything.
 #[derive(Clone)]

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::object::ClusterVolume;
+use ports::volumes::BackupKeys;
 use ports::{Clock, Store};
 use state::{Change, Snapshot};
 use tokio::time::{Instant, timeout};
 use types::{
-    ErrorCode, Fault, Node, ReplicaReport, TaskState, Volume, VolumeAction, VolumeJob, VolumePhase,
+    ErrorCode, Fault, Node, NodeId, ReplicaReport, TaskState, Volume, VolumeAction, VolumePhase,
 };
-use volumes::Input;
+use volumes::{Input, JobRefusal, JobRequest};
 
 use super::{ClusterApi, Turn};
 
@@ -35,6 +36,12 @@ fn find(view: &Snapshot, name: &str) -> Result<Arc<Volume>, Fault> {
         Fault::new(ErrorCode::NotFound, format!("the swarm has no volume {name}"))
             .hint("it knows the volumes of services with one replica, and those with its labels")
     })
+}
+
+/// `true` if the volume's node is down or its data is missing.
+fn is_lost(view: &Snapshot, volume: &Volume) -> bool {
+    let is_down = |node: NodeId| view.node(node).is_none_or(|node| node.is_lost());
+    volume.phase == VolumePhase::Missing || volume.home.is_some_and(is_down)
 }
 
 impl ClusterApi {
@@ -91,6 +98,7 @@ fn shown(input: Input<'_>, volume: &Volume) -> ClusterVolume {
         copied: policy.is_copied,
         backup_target: policy.backup.map(|backup| backup.target),
         backup_age_ms: volume.backup_done.map(|at| input.now.since(at).0),
+        verify_age_ms: volume.backups.verified.map(|at| input.now.since(at).0),
         size_bytes: input.local(&volume.name, volume.home).and_then(|local| local.size_bytes),
         kept: None,
         status: volumes::status(input, volume).join("; "),
@@ -130,11 +138,15 @@ impl Turn {
         })
         .await?;
         let volume = self.until(name, WORK_MAX, |_, volume| volume.target.is_none()).await?;
-        if volume.home != Some(node.id) {
+        let check_arrived = |volume: &Volume| {
             let why = volume.outcome.clone().and_then(|outcome| outcome.result.err());
-            return Err(refusal(format!("{name}: {}", why.as_deref().unwrap_or("not moved"))));
-        }
-        self.until_used(name).await?;
+            let failure = || refusal(format!("{name}: {}", why.as_deref().unwrap_or("not moved")));
+            (volume.home == Some(node.id)).then_some(()).ok_or_else(failure)
+        };
+        check_arrived(&volume)?;
+        let used = self.until_used(name).await;
+        // The move goes back if the volume cannot be opened on the new node.
+        check_arrived(&*find(&self.api.snapshot(), name)?).and(used)?;
         Ok(format!("{name} is on {host}"))
     }
 
@@ -152,7 +164,11 @@ impl Turn {
                 Ok(())
             })
             .await?;
-        self.until(name, START_MAX, |_, volume| !volume.accepts_loss).await?;
+        let volume = self.until(name, START_MAX, |_, volume| !volume.accepts_loss).await?;
+        if volume.generation == before.generation && is_lost(&self.api.snapshot(), &volume) {
+            let hint = self.explain_volumes(|volume| volume.id == before.id).join("\n");
+            return Err(refusal(format!("{name} could not be started")).hint(hint));
+        }
         self.until_used(name).await?;
         Ok(self.explain_volumes(|volume| volume.id == before.id).join("\n"))
     }
@@ -176,48 +192,98 @@ impl Turn {
         if self.volume(name)?.home != Some(node.id) {
             self.move_volume(name, &node).await?;
         }
-        self.run_volume_job(name, VolumeAction::Use { kept: kept.to_owned() }).await
+        let action = VolumeAction::Use { kept: kept.to_owned() };
+        self.run_volume_job(name, &JobRequest::new(action)).await
     }
 
-    /// Has the home do a job, after the one that it is at.
-    pub async fn run_volume_job(&self, name: &str, action: VolumeAction) -> Result<String, Fault> {
-        if self.volume(name)?.policy().backup.is_none()
-            && !matches!(action, VolumeAction::Use { .. })
-        {
-            return Err(refusal(format!("{name} has no backups: give it the label shoal.backup")));
+    /// The keys with which this manager can read a volume's backups while its node is down.
+    #[must_use]
+    pub fn backup_keys(&self, volume: &Volume) -> Option<BackupKeys> {
+        crate::dispatcher::volume_orders::backup_keys(&self.view, volume, None)
+    }
+
+    /// Runs a job once the present one has ended, and returns a line for each volume in it.
+    pub async fn run_volume_job(&self, name: &str, request: &JobRequest) -> Result<String, Fault> {
+        let members = self.begin_job(name, request).await?;
+        let mut lines = Vec::new();
+        let mut has_failed = false;
+        for (member, result) in members.iter().zip(self.await_job(&members).await?) {
+            has_failed |= result.is_err();
+            // A restore runs on another node if the volume's own is down.
+            let node =
+                member.job.as_ref().map(|job| job.node).filter(|node| member.home != Some(*node));
+            let node = node.filter(|_| request.action != VolumeAction::Verify);
+            let place = node.map(|node| format!("; it is on {}", self.view.node_name(node)));
+            lines.push(match result {
+                Ok(message) => message + &place.unwrap_or_default(),
+                Err(why) => format!("{}: {why}", member.name),
+            });
         }
-        self.until(name, WORK_MAX, |_, volume| volume.job.is_none()).await?;
-        let asked = self
-            .edit(name, |input, volume| {
-                let is_idle = volume.job.is_none()
-                    && volume.target.is_none()
-                    && volume.phase == VolumePhase::Open;
-                let node =
-                    volume.home.filter(|_| is_idle && input.replica(volume, volume.home).is_some());
-                let node = node.ok_or_else(|| {
-                    refusal(format!("{name} is not ready for that"))
-                        .hint(volumes::explain(input, volume).join("\n"))
-                })?;
-                volume.job = Some(VolumeJob {
-                    number: input.view.index() + 1,
-                    node,
-                    action: action.clone(),
-                });
-                Ok(())
-            })
-            .await?;
-        let volume = self.until(name, WORK_MAX, |_, volume| volume.job != asked.job).await?;
-        let outcome = volume
-            .outcome
-            .clone()
-            .filter(|one| asked.job.is_some_and(|job| job.number == one.number));
-        let result = outcome
-            .map_or_else(|| Err("the result is not known".to_owned()), |outcome| outcome.result);
-        let said = result.map_err(|why| refusal(format!("{name}: {why}")))?;
-        if action.replaces_data() {
-            self.until_used(name).await?;
+        if has_failed {
+            return Err(refusal(lines.join("\n")));
         }
-        Ok(said)
+        if request.action.replaces_data() {
+            match self.lost_companion(name) {
+                Some(other) => lines.push(format!(
+                    "its task also needs {other}, which is not available: see `shoal volume ls \
+                     --cluster`"
+                )),
+                None => self.until_used(name).await.map_err(|fault| Fault {
+                    message: format!("{}\n{}", lines.join("\n"), fault.message),
+                    ..fault
+                })?,
+            }
+        }
+        Ok(lines.join("\n"))
+    }
+
+    async fn begin_job(&self, name: &str, request: &JobRequest) -> Result<Vec<Volume>, Fault> {
+        let ask = |input: Input<'_>, volume: &Volume| volumes::request_job(input, volume, request);
+        let mut tries = 0;
+        loop {
+            let is_free = |_: &Snapshot, volume: &Volume| {
+                self.api.with_volumes(|input| ask(input, volume)).err() != Some(JobRefusal::Busy)
+            };
+            let volume = self.until(name, WORK_MAX, is_free).await?;
+            tries += 1;
+            let members = match self.api.with_volumes(|input| ask(input, &volume)) {
+                Ok(members) => members,
+                Err(JobRefusal::Busy) if tries < TRIES_MAX => continue,
+                Err(JobRefusal::Impossible(why)) => return Err(refusal(format!("{name}: {why}"))),
+                Err(JobRefusal::Busy | JobRefusal::NotReady) => {
+                    let hint = self.explain_volumes(|one| one.id == volume.id).join("\n");
+                    return Err(refusal(format!("{name} is not ready for that")).hint(hint));
+                }
+            };
+            let changes = members.iter().map(|one| Change::SetVolume(Box::new(one.clone())));
+            match self.write(changes.collect()).await {
+                Err(fault) if fault.code == ErrorCode::OutOfDate && tries < TRIES_MAX => {}
+                written => return written.map(|_| members),
+            }
+        }
+    }
+
+    /// The result of the job for each of its volumes.
+    async fn await_job(&self, members: &[Volume]) -> Result<Vec<Result<String, String>>, Fault> {
+        let mut results = Vec::new();
+        for member in members {
+            let number = member.job.as_ref().map(|job| job.number);
+            let has_ended =
+                |_: &Snapshot, volume: &Volume| volume.job.as_ref().map(|job| job.number) != number;
+            let volume = self.until(&member.name, WORK_MAX, has_ended).await?;
+            let outcome = volume.outcome.clone().filter(|outcome| Some(outcome.number) == number);
+            let unknown = || Err("the result is not known".to_owned());
+            results.push(outcome.map_or_else(unknown, |outcome| outcome.result));
+        }
+        Ok(results)
+    }
+
+    /// Another volume of the same task whose node is down or whose data is missing.
+    fn lost_companion(&self, name: &str) -> Option<String> {
+        let view = self.api.snapshot();
+        let group = volumes::group_of(&view, view.volume(name)?);
+        let mut others = view.volumes().filter(|one| one.name != name && group.contains(&one.id));
+        others.find(|one| is_lost(&view, one)).map(|one| one.name.clone())
     }
 
     async fn edit(

@@ -18,6 +18,9 @@ const VOLUME_NAME_BYTES_MAX: usize = 255;
 /// Far above any real generation, and far below an overflow.
 const GENERATION_MAX: u64 = u32::MAX as u64;
 
+/// A SHA-256 in hexadecimal.
+const REPOSITORY_ID_BYTES: usize = 64;
+
 fn shorten(text: &mut String, bytes_max: usize) {
     text.truncate(text.floor_char_boundary(bytes_max));
 }
@@ -63,6 +66,7 @@ pub(super) fn volumes(mut form: v1::NodeVolumes) -> v1::NodeVolumes {
     }
     form.replicas.retain(|replica| replica.generation <= GENERATION_MAX);
     for replica in &mut form.replicas {
+        replica.outcome.iter_mut().flat_map(|outcome| &mut outcome.findings).for_each(findings);
         let outcome = replica.outcome.iter_mut().map(|outcome| &mut outcome.text);
         let reasons = replica.problem.iter_mut().chain(&mut replica.failure);
         for text in reasons.chain(&mut replica.remark).chain(outcome) {
@@ -70,6 +74,17 @@ pub(super) fn volumes(mut form: v1::NodeVolumes) -> v1::NodeVolumes {
         }
     }
     form
+}
+
+fn findings(form: &mut v1::JobFindings) {
+    for text in form.warning.iter_mut().chain([&mut form.prune_error]) {
+        shorten(text, limits::STATUS_TEXT_BYTES_MAX);
+    }
+    // The decider stores the target only if it equals the volume's label.
+    form.repository.take_if(|repository| {
+        repository.id.len() > REPOSITORY_ID_BYTES
+            || repository.target.len() > limits::LABEL_BYTES_MAX
+    });
 }
 
 #[cfg(test)]
@@ -90,6 +105,13 @@ mod tests {
 
         let failed = v1::TaskStatus { error: huge.clone(), ..v1::TaskStatus::default() };
         assert_eq!(status(Some(failed)).error.len(), limits::STATUS_TEXT_BYTES_MAX);
+
+        let repository = Some(v1::RepositoryId { target: "/share".into(), id: huge.clone() });
+        let mut found =
+            v1::JobFindings { repository, warning: Some(huge.clone()), ..Default::default() };
+        findings(&mut found);
+        assert_eq!(found.repository, None);
+        assert_eq!(found.warning.unwrap().len(), limits::STATUS_TEXT_BYTES_MAX);
 
         let labels = [("shoal.backup".to_owned(), huge.clone())].into();
         let local = vec![

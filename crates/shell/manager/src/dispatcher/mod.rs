@@ -15,7 +15,7 @@ mod run;
 mod session;
 mod silence;
 mod survivors;
-mod volume_orders;
+pub(crate) mod volume_orders;
 mod volumes;
 
 use std::collections::BTreeMap;

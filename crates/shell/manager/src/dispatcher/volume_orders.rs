@@ -2,8 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ports::volumes::BackupKeys;
 use state::Snapshot;
-use types::{DataKind, NodeId, Volume, VolumeId};
+use types::volume_policy::{BACKUP_SECRET, VERIFY_COMMAND};
+use types::{
+    DataKind, Mount, NodeId, Secret, Service, Slot, VerifyContainer, VerifyMount, Volume,
+    VolumeAction, VolumeId,
+};
 use volumes::Input;
 use wire::v1;
 
@@ -32,38 +37,167 @@ pub(super) fn orders(input: Input<'_>) -> BTreeMap<NodeId, v1::VolumeOrders> {
 }
 
 fn order(view: &Snapshot, volume: &Volume, node: NodeId) -> v1::VolumeOrder {
-    let backup = volume.policy().backup.filter(|_| volume.home == Some(node));
-    let password = backup.as_ref().and(view.cluster()).map(|cluster| cluster.backup_key.0.clone());
-    let services = || volume.services.iter().filter_map(|id| view.service(*id));
-    // Only a service can name the secret: a node writes the labels of its volumes itself.
-    let secret = backup.and_then(|backup| backup.secret).and_then(|name| {
-        let names_it = |mount: &types::Mount| {
-            mount.volume_labels().get(types::volume_policy::BACKUP_SECRET) == Some(&name)
-        };
-        let service =
-            services().find(|service| service.spec.task.container.mounts.iter().any(names_it));
-        let stack =
-            service.and_then(|service| service.spec.labels.get("com.docker.stack.namespace"));
-        let is_manager = |node: NodeId| view.node(node).is_some_and(|node| node.manager.is_some());
-        // The labels have come along with the volume.
-        let is_from_manager = volume.arrival.as_ref().is_none_or(|one| is_manager(one.from));
-        let is_trusted = service.is_some() || is_manager(node) && is_from_manager;
-        let mut names =
-            stack.map(|stack| format!("{stack}_{name}")).into_iter().chain([name.clone()]);
-        names.find_map(|name| view.data_by_name(DataKind::Secret, &name)).filter(|_| is_trusted)
-    });
+    let job = volume.job.as_ref().filter(|job| job.node == node);
+    let keys =
+        (volume.home == Some(node) || job.is_some()).then(|| backup_keys(view, volume, Some(node)));
+    let (password, target_secret) =
+        keys.flatten().map(|keys| (keys.password.0, keys.target_secret)).unzip();
+    let verify = job.filter(|job| job.action == VolumeAction::Verify);
     v1::VolumeOrder {
         volume: Some(volume.into()),
         holder_address: volume
             .holder
             .and_then(|holder| Some(view.node(holder)?.manager.clone()?.address)),
-        password: password.filter(|password| !password.is_empty()),
-        target_secret: secret
-            .map(|secret| base::decode_text(&secret.spec.content.0).unwrap_or_default()),
-        images: services()
+        password,
+        target_secret: target_secret.flatten().map(|secret| secret.0),
+        images: services(view, volume)
             .filter(|_| volume.holder == Some(node))
             .map(|service| service.spec.task.container.image.clone())
             .collect(),
         group: volumes::group_of(view, volume).iter().map(|id| wire::bytes_of(id.0)).collect(),
+        verify: verify.and_then(|_| verify_container(view, volume, node)).map(Into::into),
+    }
+}
+
+fn services<'a>(view: &'a Snapshot, volume: &'a Volume) -> impl Iterator<Item = &'a Service> {
+    volume.services.iter().filter_map(|id| view.service(*id)).map(|service| &**service)
+}
+
+/// The service whose mount gives the label the value that it has in the record. Only such a label
+/// is known to come from a user, because a node writes the labels of its own volumes itself.
+fn service_with_label<'a>(
+    view: &'a Snapshot,
+    volume: &'a Volume,
+    label: &str,
+) -> Option<&'a Service> {
+    let value = volume.labels.get(label)?;
+    let sets_it = |mount: &Mount| mount.volume_labels().get(label) == Some(value);
+    services(view, volume).find(|service| service.spec.task.container.mounts.iter().any(sets_it))
+}
+
+/// The keys with which `node`, or else this manager, opens the volume's repository.
+pub(crate) fn backup_keys(
+    view: &Snapshot,
+    volume: &Volume,
+    node: Option<NodeId>,
+) -> Option<BackupKeys> {
+    let backup = volume.policy().backup?;
+    let password = Some(view.cluster()?.backup_key.clone()).filter(|key| !key.0.is_empty())?;
+    let secret = backup.secret.and_then(|name| {
+        let service = service_with_label(view, volume, BACKUP_SECRET);
+        let stack =
+            service.and_then(|service| service.spec.labels.get("com.docker.stack.namespace"));
+        let is_manager = |node: NodeId| view.node(node).is_some_and(|node| node.manager.is_some());
+        // The labels were written on the primary, or have come along with the volume.
+        let sources = volume.home.into_iter().chain(volume.arrival.map(|arrival| arrival.from));
+        let is_trusted = service.is_some() || sources.chain(node).all(is_manager);
+        let mut names =
+            stack.map(|stack| format!("{stack}_{name}")).into_iter().chain([name.clone()]);
+        names.find_map(|name| view.data_by_name(DataKind::Secret, &name)).filter(|_| is_trusted)
+    });
+    let text = secret.map(|secret| base::decode_text(&secret.spec.content.0).unwrap_or_default());
+    Some(BackupKeys { password, target_secret: text.map(Secret), verify: None })
+}
+
+/// The container for `shoal.backup-verify-command`. A command that a node has set on its own volume
+/// runs only on that node, which is certain while the volume is in its first generation.
+fn verify_container(view: &Snapshot, volume: &Volume, node: NodeId) -> Option<VerifyContainer> {
+    volume.labels.get(VERIFY_COMMAND)?;
+    let is_own = volume.generation == 1 && volume.home == Some(node);
+    let service = service_with_label(view, volume, VERIFY_COMMAND)
+        .or_else(|| services(view, volume).find(|_| is_own))?;
+    let slots = view.tasks_of_service(service.id).map(|task| task.slot).chain([Slot::Replica(1)]);
+    let mounts_of = |slot: Slot| -> Vec<VerifyMount> {
+        let mount = |(volume, mount): (String, &Mount)| VerifyMount {
+            volume,
+            subpath: mount.volume.as_ref().map(|own| own.subpath.clone()).unwrap_or_default(),
+            target: mount.target.clone(),
+        };
+        service.spec.followed_volumes(slot).map(mount).collect()
+    };
+    let mounts =
+        slots.map(mounts_of).find(|all| all.iter().any(|one| one.volume == volume.name))?;
+    let task = &service.spec.task;
+    Some(VerifyContainer {
+        image: task.container.image.clone(),
+        user: task.container.user.clone(),
+        workdir: task.container.workdir.clone(),
+        env: task.container.env.clone(),
+        mounts,
+        memory_bytes: task.resources.limits.memory_bytes,
+        cpu_nanos: task.resources.limits.cpu_nanos,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use state::{Author, Change};
+    use testkit::{apply, fixture, node_id, service_id};
+    use types::{DataContent, DataId, DataSpec, Labels, ServiceSpec, VolumeJob, VolumeOptions};
+
+    use super::*;
+
+    /// The worker b is verifying a volume with these labels, which a service may have set.
+    fn scene(is_from_service: bool) -> (Snapshot, Volume) {
+        let made = fixture("node a ready\nnode b ready\nservice db replicas=1");
+        let mut view = made.view;
+        let labels =
+            [("shoal.backup", "s3://vault"), (BACKUP_SECRET, "key"), (VERIFY_COMMAND, "check")];
+        let labels: Labels = labels.map(|(key, value)| (key.into(), value.into())).into();
+        let service = Arc::clone(view.service(service_id("db")).unwrap());
+        let mut spec = ServiceSpec::clone(&service.spec);
+        let volume =
+            is_from_service.then(|| VolumeOptions { labels: labels.clone(), ..Default::default() });
+        spec.task.container.mounts = vec![Mount {
+            source: "data".into(),
+            target: "/data".into(),
+            volume,
+            ..Mount::default()
+        }];
+        let expect = service.meta.spec_version;
+        apply(
+            &mut view,
+            Author::Api,
+            Change::UpdateService { id: service.id, expect, spec: spec.into() },
+        );
+        let spec = DataSpec {
+            name: "key".into(),
+            content: DataContent(b"hush".into()),
+            ..DataSpec::default()
+        };
+        apply(
+            &mut view,
+            Author::Api,
+            Change::CreateData { id: DataId::MAX, kind: DataKind::Secret, spec: spec.into() },
+        );
+        apply(&mut view, Author::Dispatch, Change::SetBackupKey(Secret("word".into())));
+        let volume = Volume {
+            home: Some(node_id("a")),
+            services: vec![service.id],
+            labels,
+            job: Some(VolumeJob::new(1, node_id("b"), VolumeAction::Verify)),
+            ..Volume::new(VolumeId::MAX, "data".into(), made.now)
+        };
+        (view, volume)
+    }
+
+    #[test]
+    fn labels_that_a_worker_wrote_give_no_secret_and_run_nothing_on_other_nodes() {
+        for is_from_service in [true, false] {
+            let (view, volume) = scene(is_from_service);
+            let order = order(&view, &volume, node_id("b"));
+            let on_leader = backup_keys(&view, &volume, None).unwrap().target_secret;
+            let granted =
+                [order.target_secret.is_some(), order.verify.is_some(), on_leader.is_some()];
+            assert_eq!(granted, [is_from_service; 3]);
+        }
+        let (view, mut volume) = scene(false);
+        volume.home = Some(node_id("b"));
+        assert!(order(&view, &volume, node_id("b")).verify.is_some());
+        assert_eq!(order(&view, &volume, node_id("a")).password, None);
+        volume.generation = 2;
+        assert_eq!(order(&view, &volume, node_id("b")).verify, None);
     }
 }

@@ -118,6 +118,9 @@ fn join_namespaces(config: &Config) -> Result<(), Failure> {
             joined.map_err(Failure::at(format_args!("join {}", path.display())))?;
         }
     }
+    if config.linux.makes(NamespaceKind::Network) {
+        super::loopback::bring_up().map_err(Failure::at("bring up the loopback interface"))?;
+    }
     if config.linux.makes(NamespaceKind::Cgroup) {
         unshare(CloneFlags::CLONE_NEWCGROUP).map_err(Failure::at("leave the host's groups"))?;
     }

@@ -16,6 +16,7 @@ mod devices;
 mod groups;
 mod hooks;
 mod inside;
+mod loopback;
 mod mounts;
 mod options;
 mod privileges;

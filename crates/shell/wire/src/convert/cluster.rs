@@ -78,6 +78,7 @@ impl From<&Cluster> for v1::Cluster {
                 awaited: restored.awaited.iter().map(|node| crate::bytes_of(node.0)).collect(),
             }),
             backup_key: cluster.backup_key.0.clone(),
+            backup: cluster.backup.as_deref().map(Into::into),
         }
     }
 }
@@ -98,6 +99,7 @@ impl TryFrom<v1::Cluster> for Cluster {
             trust: cluster.trust,
             restored: cluster.restored.map(restoration).transpose()?,
             backup_key: types::Secret(cluster.backup_key),
+            backup: cluster.backup.map(|backup| Box::new(backup.into())),
             succession: cluster.succession.map(|succession| Box::new(succession.into())),
             format_level: cluster.format_level,
             epoch: cluster.epoch,

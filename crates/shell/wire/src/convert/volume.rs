@@ -77,7 +77,7 @@ impl TryFrom<v1::Volume> for Volume {
             outcome: form.outcome.map(outcome),
             backup_tried: Timestamp(form.backup_tried),
             backup_done: form.backup_done.map(Timestamp),
-            backups: form.backups.map(backups).transpose()?.unwrap_or_default(),
+            backups: form.backups.map(backups).unwrap_or_default(),
             loss_guard: match form.loss_guard {
                 0 => LossGuard::Off,
                 1 => LossGuard::Requested,
@@ -119,6 +119,7 @@ impl From<NodeVolumes> for v1::NodeVolumes {
             local: report.local.into_iter().map(local).collect(),
             replicas: report.replicas.into_iter().map(Into::into).collect(),
             removed: report.removed.iter().map(|id| bytes_of(id.0)).collect(),
+            runs_group_jobs: report.runs_group_jobs,
             ..Self::default()
         }
     }
@@ -140,6 +141,7 @@ impl TryFrom<v1::NodeVolumes> for NodeVolumes {
             local: form.local.into_iter().map(local).collect(),
             replicas: all(form.replicas)?,
             removed: ids(&form.removed, "removed")?,
+            runs_group_jobs: form.runs_group_jobs,
         })
     }
 }

@@ -26,7 +26,7 @@ pub struct ChangeSet {
 pub struct Change {
     #[prost(
         oneof = "change::Change",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 50, 51, 52, 53, 54, 55"
     )]
     pub change: ::core::option::Option<change::Change>,
 }
@@ -142,7 +142,16 @@ pub mod change {
         RemoveVolume(super::RemoveVolume),
         #[prost(string, tag = "54")]
         SetBackupKey(::prost::alloc::string::String),
+        #[prost(message, tag = "55")]
+        SetClusterBackup(super::SetClusterBackup),
     }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SetClusterBackup {
+    #[prost(uint64, optional, tag = "1")]
+    pub expect: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "2")]
+    pub backup: ::core::option::Option<super::super::v1::ClusterBackup>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct UpdateClusterSpec {

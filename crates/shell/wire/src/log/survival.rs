@@ -27,6 +27,12 @@ pub(super) fn change_to_wire(change: &Change) -> Form {
             Form::RemoveVolume(form::RemoveVolume { name: name.clone(), version: *version })
         }
         Change::SetBackupKey(key) => Form::SetBackupKey(key.0.clone()),
+        Change::SetClusterBackup { expect, backup } => {
+            Form::SetClusterBackup(form::SetClusterBackup {
+                expect: expect.map(|time| time.0),
+                backup: backup.as_deref().map(Into::into),
+            })
+        }
         other => network::change_to_wire(other),
     }
 }
@@ -44,6 +50,10 @@ pub(super) fn change_from_wire(form: Form) -> Result<Change, Fault> {
         Form::SetVolume(volume) => Change::SetVolume(Box::new(volume.try_into()?)),
         Form::RemoveVolume(f) => Change::RemoveVolume { name: f.name, version: f.version },
         Form::SetBackupKey(key) => Change::SetBackupKey(types::Secret(key)),
+        Form::SetClusterBackup(f) => Change::SetClusterBackup {
+            expect: f.expect.map(base::Timestamp),
+            backup: f.backup.map(|backup| Box::new(backup.into())),
+        },
         other => network::change_from_wire(other)?,
     })
 }

@@ -27,6 +27,7 @@ fn a_cluster_comes_back_as_it_was() {
             awaited: vec![types::NodeId::MAX],
         }),
         backup_key: types::Secret("b".into()),
+        backup: Some(Box::new(super::log::cluster_backup())),
         succession: Some(Box::new(Succession {
             certificate: "nc".into(),
             key: "nk".into(),

@@ -89,6 +89,10 @@ fn network_changes(service: types::ServiceId, task: TaskId) -> Vec<Change> {
         Change::SetVolume(Box::new(volume())),
         Change::RemoveVolume { name: "data".into(), version: 4 },
         Change::SetBackupKey(types::Secret("word".into())),
+        Change::SetClusterBackup {
+            expect: Some(base::Timestamp(4)),
+            backup: Some(Box::new(cluster_backup())),
+        },
         Change::SettleNode {
             id: types::NodeId::MAX,
             in_use: vec![types::Attachment {
@@ -301,16 +305,71 @@ pub(super) fn volume() -> types::Volume {
         target: Some(node),
         accepts_loss: true,
         arrival: Some(types::VolumeArrival {
-            is_reverted: false,
+            is_reverted: true,
             from: node,
             at,
             kind: types::ArrivalKind::Failover,
             copy_of: Some(at),
             loss: Some(base::Millis(6)),
         }),
-        job: Some(types::VolumeJob { number: 7, node, action }),
-        outcome: Some(types::JobOutcome { number: 3, result: Err("full".into()) }),
+        job: Some(types::VolumeJob {
+            group: vec![types::VolumeId::MAX, types::VolumeId::MIN],
+            is_scheduled: true,
+            accepts_repository: true,
+            is_rescue: true,
+            ..types::VolumeJob::new(7, node, action)
+        }),
+        outcome: Some(types::JobOutcome {
+            is_fetched: true,
+            findings: types::Findings {
+                repository: Some(types::RepositoryId::new("/share", "ab")),
+                data_created: Some(base::Timestamp(1)),
+                backup_time: Some(base::Timestamp(2)),
+                is_read_back: true,
+                prune: Some(types::PruneResult::Failed("locked".into())),
+                warning: Some("damaged".into()),
+            },
+            ..types::JobOutcome::new(3, Err("full".into()))
+        }),
+        backups: backup_state(),
+        loss_guard: types::LossGuard::Enforced,
         backup_done: Some(at),
         ..types::Volume::new(types::VolumeId::MAX, "data".into(), at)
+    }
+}
+
+fn attempts(failures: u32) -> types::Attempts {
+    types::Attempts { last: base::Timestamp(9), failures, error: Some("down".into()) }
+}
+
+fn backup_state() -> types::BackupState {
+    let time = |millis| Some(base::Timestamp(millis));
+    types::BackupState {
+        repository: Some(types::RepositoryId::new("/share", "cd")),
+        data_created: time(1),
+        empty_start: Some(types::EmptyStart { at: base::Timestamp(2), resumed: time(3) }),
+        latest: time(7),
+        read_back: time(4),
+        verified: time(5),
+        prune_due: time(6),
+        backup: attempts(1),
+        verify: attempts(2),
+        prune: attempts(3),
+        warning: Some("damaged".into()),
+    }
+}
+
+pub(super) fn cluster_backup() -> types::ClusterBackup {
+    types::ClusterBackup {
+        configured: base::Timestamp(4),
+        target: "s3://vault/swarm".into(),
+        secret: "key".into(),
+        schedule: "@daily".into(),
+        time_zone: "UTC".into(),
+        keep: "7d".into(),
+        key: types::Secret("word".into()),
+        attempts: attempts(4),
+        done: Some(base::Timestamp(8)),
+        file: "swarm.shoal".into(),
     }
 }

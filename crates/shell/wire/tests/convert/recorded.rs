@@ -91,6 +91,8 @@ fn state() -> Snapshot {
     apply(&mut view, Author::Api, Change::SetImage(Box::new(log::image())));
     apply(&mut view, Author::Dispatch, Change::SetVolume(Box::new(log::volume())));
     apply(&mut view, Author::Dispatch, Change::SetBackupKey(types::Secret("word".into())));
+    let backup = Some(Box::new(log::cluster_backup()));
+    apply(&mut view, Author::Api, Change::SetClusterBackup { expect: None, backup });
     view.restored(9, view.time())
 }
 

@@ -90,6 +90,7 @@ pub(super) fn cluster() -> Cluster {
         succession: None,
         restored: None,
         backup_key: types::Secret("not drawn".into()),
+        backup: None,
         format_level: types::limits::FORMAT_LEVEL,
         epoch: 1,
         data_path_port: 4789,

@@ -6,12 +6,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use engine::object::ClusterBackupStatus;
 use engine::{Answer, ApiRequest};
 use http_body_util::{BodyExt, Limited};
 use manager::Turn;
 use membership::{JoinOptions, Node};
 use serde_json::{Value, json};
-use types::{Availability, Fault, TaskSpec};
+use types::volume_policy::KEEP_DEFAULT;
+use types::{Availability, ClusterBackup, Fault, TaskSpec};
 
 use crate::routes::finish;
 use crate::routes::node::membership::check_addresses;
@@ -33,6 +35,42 @@ pub(crate) async fn backup(turn: Turn, request: ApiRequest) -> Answer {
     ))
 }
 
+pub(crate) async fn schedule(turn: Turn, request: ApiRequest) -> Answer {
+    let option = |name: &str| request.query.get(name).to_owned();
+    let backup = ClusterBackup {
+        target: option("target"),
+        secret: option("secret"),
+        schedule: option("schedule"),
+        time_zone: option("timezone"),
+        keep: Some(option("keep")).filter(|keep| !keep.is_empty()).unwrap_or(KEEP_DEFAULT.into()),
+        key: types::Secret(key(&request)),
+        ..ClusterBackup::default()
+    };
+    let file = finish(async move { membership::schedule_cluster_backup(&turn, backup).await });
+    Ok(engine::json(&json!({ "File": file.await? })))
+}
+
+pub(crate) async fn unschedule(turn: Turn, _: ApiRequest) -> Answer {
+    turn.set_cluster_backup(None).await?;
+    Ok(engine::empty())
+}
+
+pub(crate) async fn schedule_status(turn: Turn, _: ApiRequest) -> Answer {
+    let now = turn.api.now();
+    let backup = manager::api::settings_of(&turn.view)?.backup.clone();
+    Ok(engine::json(&backup.map(|backup| ClusterBackupStatus {
+        age_ms: backup.done.map(|done| now.since(done).0),
+        next_ms: backup.next(now).map(|next| next.0),
+        target: backup.target,
+        schedule: backup.schedule,
+        time_zone: backup.time_zone,
+        keep: backup.keep,
+        file: backup.file,
+        error: backup.attempts.error,
+    })))
+}
+
+/// The body is the file. With `from`, a directory or a bucket, it is the S3 credentials instead.
 pub(crate) async fn restore(node: Arc<Node>, request: ApiRequest) -> Answer {
     let query = &request.query;
     let availability = Availability::from_name(query.get("availability"))
@@ -45,11 +83,19 @@ pub(crate) async fn restore(node: Arc<Node>, request: ApiRequest) -> Answer {
         data_path_addr: query.get("data-path-addr").to_owned(),
         availability,
     };
+    let from = query.get("from").to_owned();
     let file = engine::boxed(Limited::new(request.into_body(), FILE_BYTES_MAX)).collect().await;
     let file = file.map_err(|error| Fault::invalid("FILE", error.to_string()))?.to_bytes();
     check_addresses(&options.advertise_addr, &options.data_path_addr)?;
-    let is_known = finish(async move { node.restore(options, file.into()).await }).await?;
-    Ok(engine::json(&json!({ "AddressIsKnown": is_known })))
+    let (file, source) = match from.is_empty() {
+        true => (file.into(), String::new()),
+        false => {
+            let credentials = base::decode_text(&file).ok();
+            membership::fetch_cluster_backup(from, credentials, &options.token).await?
+        }
+    };
+    let is_known = finish(async move { node.restore(options, file).await }).await?;
+    Ok(engine::json(&json!({ "AddressIsKnown": is_known, "Source": source })))
 }
 
 pub(crate) async fn rejoin(node: Arc<Node>, request: ApiRequest) -> Answer {

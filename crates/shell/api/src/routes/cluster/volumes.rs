@@ -5,12 +5,13 @@
 
 use std::sync::Arc;
 
+use engine::object::UNREADABLE_HEADER;
 use engine::{Answer, ApiRequest, Line, escaped};
 use manager::Turn;
-use manager::api::{find, settings_of};
-use membership::Node;
+use manager::api::{JobRequest, find, settings_of};
+use membership::{Node, Snapshots};
 use serde_json::json;
-use types::{ErrorCode, Fault, VolumeAction};
+use types::{ErrorCode, Fault, NodeId, VolumeAction};
 
 fn said(message: Result<String, Fault>) -> Answer {
     Ok(engine::json(&json!({ "Message": message? })))
@@ -38,7 +39,20 @@ pub(crate) async fn use_kept(turn: Turn, request: ApiRequest) -> Answer {
 }
 
 pub(crate) async fn backup(turn: Turn, request: ApiRequest) -> Answer {
-    said(turn.run_volume_job(&request.parameter, VolumeAction::Backup).await)
+    run_job(&turn, request, VolumeAction::Backup).await
+}
+
+pub(crate) async fn verify(turn: Turn, request: ApiRequest) -> Answer {
+    run_job(&turn, request, VolumeAction::Verify).await
+}
+
+async fn run_job(turn: &Turn, request: ApiRequest, action: VolumeAction) -> Answer {
+    let job = JobRequest {
+        is_alone: request.query.strict_flag("only")?,
+        accepts_repository: request.query.strict_flag("new-repository")?,
+        ..JobRequest::new(action)
+    };
+    said(turn.run_volume_job(&request.parameter, &job).await)
 }
 
 pub(crate) async fn restore(turn: Turn, request: ApiRequest) -> Answer {
@@ -46,10 +60,11 @@ pub(crate) async fn restore(turn: Turn, request: ApiRequest) -> Answer {
         .map(|key| Some(request.query.get(key).to_owned()).filter(|text| !text.is_empty()));
     let at = at.map(|text| text.parse().map(base::Timestamp)).transpose();
     let at = at.map_err(|_| Fault::invalid("at", "write milliseconds since 1970"))?;
+    name.iter().try_for_each(|name| types::check_volume_name("--as", name))?;
     if let Some(name) = name.as_ref().filter(|name| turn.view.volume(name).is_some()) {
         return Err(Fault::invalid("--as", format!("volume {name} exists: write a new name")));
     }
-    said(turn.run_volume_job(&request.parameter, VolumeAction::Restore { at, name }).await)
+    run_job(&turn, request, VolumeAction::Restore { at, name }).await
 }
 
 pub(crate) async fn key(turn: Turn, _: ApiRequest) -> Answer {
@@ -62,7 +77,8 @@ pub(crate) async fn key(turn: Turn, _: ApiRequest) -> Answer {
     }
 }
 
-/// Asks the home: a folder of backups may be mounted there alone.
+/// Asks the primary, because a directory of backups may be mounted there alone. While the primary
+/// is unreachable, the leader reads the repository itself.
 pub(crate) async fn backups(turn: Turn, request: ApiRequest) -> Answer {
     let volume = turn.volume(&request.parameter)?;
     let away = |why: &dyn std::fmt::Display| {
@@ -71,8 +87,16 @@ pub(crate) async fn backups(turn: Turn, request: ApiRequest) -> Answer {
             format!("the node of {} cannot be asked: {why}", volume.name),
         )
     };
-    let home = volume.home.ok_or_else(|| away(&"it has none yet"))?;
-    let connection = turn.api.call_node(home).await.map_err(|why| away(&why))?;
+    let is_up = |node: &NodeId| turn.view.node(*node).is_some_and(|node| !node.is_lost());
+    let connection = match volume.home.filter(is_up) {
+        Some(home) => turn.api.call_node(home).await.ok(),
+        None => None,
+    };
+    let Some(connection) = connection else {
+        let read = membership::list_backups((*volume).clone(), turn.backup_keys(&volume)).await;
+        let hint = "the volume's node is unreachable, so the leader tried to read the backups";
+        return listed(&read.map_err(|fault| fault.hint(hint))?);
+    };
     let mut line = Line::open(connection).await.map_err(|error| away(&error))?;
     let mut request = request.into_request();
     *request.uri_mut() = format!("/shoal/node/backups/{}", escaped(&volume.name))
@@ -82,5 +106,13 @@ pub(crate) async fn backups(turn: Turn, request: ApiRequest) -> Answer {
 }
 
 pub(crate) async fn backups_here(node: Arc<Node>, request: ApiRequest) -> Answer {
-    Ok(engine::json(&node.volume_backups(&request.parameter).await?))
+    listed(&node.volume_backups(&request.parameter).await?)
+}
+
+fn listed(snapshots: &Snapshots) -> Answer {
+    let mut response = engine::json(&snapshots.all);
+    if let Some(names) = snapshots.name_unreadable().and_then(|names| names.parse().ok()) {
+        response.headers_mut().insert(UNREADABLE_HEADER, names);
+    }
+    Ok(response)
 }

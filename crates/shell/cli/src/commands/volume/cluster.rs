@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use base::Timestamp;
 use clap::Subcommand;
-use engine::escaped;
-use engine::object::ClusterVolume;
+use engine::object::{ClusterVolume, UNREADABLE_HEADER};
+use engine::{Body, escaped};
+use http::Method;
 use serde_json::{Value, json};
 
 use crate::args::ListFormat;
-use crate::client::{Daemon, query};
+use crate::client::{Daemon, query, read, request};
 use crate::commands::{logs, now, print_line, unknown_filter};
 use crate::error::CliError;
 use crate::output::{List, Row, human, row_of};
@@ -38,7 +39,19 @@ pub(crate) enum Command {
         kept: String,
     },
     /// Back up a volume now, to the target in its label shoal.backup
-    Backup { volume: String },
+    ///
+    /// The other volumes of its task that have backups are captured at the same moment.
+    Backup {
+        /// Accept a target that has no repository, or another one than earlier backups went to
+        #[arg(long)]
+        new_repository: bool,
+        volume: String,
+    },
+    /// Restore the last backup of a volume to a temporary directory, and check it
+    ///
+    /// The command in the label shoal.backup-verify-command, if any, runs on the restored data in a
+    /// container of the service's image. The volume and its tasks are not touched.
+    Verify { volume: String },
     /// List the backups of a volume; without a name, the volumes that have none
     Backups {
         /// Print the password with which restic reads the backups
@@ -50,7 +63,9 @@ pub(crate) enum Command {
     },
     /// Restore the last backup of a volume
     ///
-    /// Without --as its tasks stop meanwhile, and the present data is kept as VOLUME.kept-TIME.
+    /// The other volumes of its task go back to the same moment. Tasks stop only once the backup
+    /// has been fetched, and the present data is kept as VOLUME.kept-TIME. If the volume's node is
+    /// down, it is restored on another node.
     Restore {
         /// The last backup up to this time (2026-12-24T18:00:00Z), or up to so long ago (36h)
         #[arg(long, value_name = "TIME")]
@@ -58,6 +73,12 @@ pub(crate) enum Command {
         /// Make a new volume of this name on the same node, and leave the tasks running
         #[arg(long = "as", value_name = "NAME")]
         name: Option<String>,
+        /// Leave the other volumes of its task as they are
+        #[arg(long, conflicts_with = "name")]
+        only: bool,
+        /// Accept another repository at the target than the one that the backups went to
+        #[arg(long)]
+        new_repository: bool,
         volume: String,
     },
 }
@@ -69,15 +90,24 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
             (volume, format!("start?accept-loss={accept_loss}"))
         }
         Command::Use { kept } => (kept, "use".into()),
-        Command::Backup { volume } => (volume, "backup".into()),
-        Command::Restore { at, name, volume } => {
+        Command::Backup { volume, new_repository } => {
+            (volume, format!("backup?new-repository={new_repository}"))
+        }
+        Command::Verify { volume } => (volume, "verify".into()),
+        Command::Restore { at, name, only, new_repository, volume } => {
             // An empty variable in a script must not mean "the last backup, in place".
             let given = [("--at", &at), ("--as", &name)];
             if let Some((flag, _)) = given.iter().find(|(_, value)| value.as_deref() == Some("")) {
                 return Err(CliError::usage(flag, "it is empty: write a value, or leave it out"));
             }
             let at = at.as_deref().map(moment).transpose()?.map(|at| at.0.to_string());
-            (volume, format!("restore?{}", query([("at", at.as_deref()), ("as", name.as_deref())])))
+            let options = query([
+                ("at", at.as_deref()),
+                ("as", name.as_deref()),
+                ("only", only.then_some("true")),
+                ("new-repository", new_repository.then_some("true")),
+            ]);
+            (volume, format!("restore?{options}"))
         }
         Command::Backups { key: true, .. } => {
             let answer: Value = daemon.get("/shoal/backup-key").await?;
@@ -127,7 +157,18 @@ async fn list(
     let mut all: Vec<ClusterVolume> = daemon.get(ALL).await?;
     all.retain(is_wanted);
     all.sort_by(|a, b| human::natural(&a.name, &b.name).then(human::natural(&a.node, &b.node)));
-    VOLUMES.print(format, &all.iter().map(row).collect::<Vec<_>>(), &mut io::stdout().lock())
+    let is_default = format.format.as_deref().is_none_or(|asked| asked.trim() == "table");
+    let rows: Vec<Row> = all.iter().map(if is_default { default_row } else { row }).collect();
+    VOLUMES.print(format, &rows, &mut io::stdout().lock())
+}
+
+/// Scripts rely on the table's columns, so the last verification shares the column BACKUP.
+fn default_row(volume: &ClusterVolume) -> Row {
+    let mut row = row(volume);
+    if let (Some(Value::String(backup)), Some(ms)) = (row.get_mut("Backup"), volume.verify_age_ms) {
+        *backup += &format!(", verified {} ago", age(ms));
+    }
+    row
 }
 
 fn row(volume: &ClusterVolume) -> Row {
@@ -142,13 +183,26 @@ fn row(volume: &ClusterVolume) -> Row {
     row_of(json!({
         "Name": volume.name, "Node": volume.node, "Copy": copy,
         "Backup": backup.unwrap_or_else(|| none(volume.backup_target.is_some())),
+        "Verified": volume.verify_age_ms.map_or("never".into(), |ms| format!("{} ago", age(ms))),
         "Size": volume.size_bytes.map(human::size).unwrap_or_default(),
         "Status": kept.as_ref().unwrap_or(&volume.status),
     }))
 }
 
 async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Result<(), CliError> {
-    let all: Vec<Value> = daemon.get(&format!("{ALL}/{}/backups", escaped(volume))).await?;
+    let path = format!("{ALL}/{}/backups", escaped(volume));
+    let response = daemon.send(request(Method::GET, &path, Body::default())?).await?;
+    if let Some(names) = response.headers().get(UNREADABLE_HEADER).and_then(|one| one.to_str().ok())
+    {
+        eprintln!("WARNING: cannot read {names}");
+    }
+    let all: Vec<Value> = read(response).await?;
+    let marked = all.iter().filter(|one| one["IsAfterEmptyStart"] == true).count();
+    if marked > 0 {
+        eprintln!(
+            "WARNING: {marked} of these were made after an empty start, so a restore skips them"
+        );
+    }
     let row = |one: &Value| {
         let [time, size, added] =
             ["TimeMs", "SizeBytes", "AddedBytes"].map(|name| one[name].as_u64().unwrap_or(0));
@@ -156,6 +210,7 @@ async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Resu
             "ID": format!("{:.8}", one["ID"].as_str().unwrap_or_default()),
             "Time": Timestamp(time).to_string(),
             "Size": human::size(size), "Added": human::size(added),
+            "AfterEmptyStart": one["IsAfterEmptyStart"] == true,
         }))
     };
     BACKUPS.print(format, &all.iter().map(row).collect::<Vec<_>>(), &mut io::stdout().lock())
@@ -186,7 +241,7 @@ fn summary(mut all: Vec<ClusterVolume>) -> Option<String> {
     (all.len() + kept > 0).then(|| parts.join(", "))
 }
 
-fn age(ms: u64) -> String {
+pub(crate) fn age(ms: u64) -> String {
     match ms.div_ceil(1_000) {
         seconds @ ..120 => format!("{seconds} s"),
         seconds @ 120..7_200 => format!("{} min", seconds / 60),
@@ -204,6 +259,7 @@ const VOLUMES: List = List {
         ("Node", "NODE"),
         ("Copy", "COPY"),
         ("Backup", "BACKUP"),
+        ("Verified", "VERIFIED"),
         ("Size", "SIZE"),
         ("Status", "STATUS"),
     ],
@@ -212,7 +268,13 @@ const VOLUMES: List = List {
 
 const BACKUPS: List = List {
     table: "{{.ID}}\t{{.Time}}\t{{.Size}}\t{{.Added}}",
-    heads: &[("ID", "ID"), ("Time", "TIME"), ("Size", "SIZE"), ("Added", "ADDED")],
+    heads: &[
+        ("ID", "ID"),
+        ("Time", "TIME"),
+        ("Size", "SIZE"),
+        ("Added", "ADDED"),
+        ("AfterEmptyStart", "AFTER EMPTY START"),
+    ],
     id: "ID",
 };
 
@@ -235,7 +297,13 @@ mod tests {
         ];
         assert_eq!(row(&all[0])["Copy"], "h2, 4 s old");
         assert_eq!(row(&all[1])["Copy"], "none yet");
-        assert_eq!(row(&all[2])["Backup"], "3 h ago");
+        assert_eq!(default_row(&all[2])["Backup"], "3 h ago");
+        let verified = ClusterVolume { verify_age_ms: Some(5_000), ..all[2].clone() };
+        assert_eq!(default_row(&verified)["Backup"], "3 h ago, verified 5 s ago");
+        assert_eq!(
+            [&row(&verified)["Backup"], &row(&verified)["Verified"]],
+            ["3 h ago", "5 s ago"]
+        );
         let line = "Volumes: 3, 1 copied (oldest 4 s), 1 more kept, without copy and backup: new";
         assert_eq!(summary(all).unwrap(), line);
         assert_eq!(summary(Vec::new()), None);

@@ -1,0 +1,83 @@
+//! The schedule on which the leader writes the cluster backup, and the result of the last attempt.
+
+use base::{Millis, Timestamp};
+
+use crate::volume_policy::{RETRY_FIRST, RETRY_LONGEST, is_bucket, parse_keep};
+use crate::{Attempts, BackupKeep, Fault, Schedule, Secret};
+
+/// Stored from [`crate::limits::VOLUME_SAFETY_LEVEL`] on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ClusterBackup {
+    /// Tells one setup from the next, so that a late result cannot bring back an old one.
+    pub configured: Timestamp,
+    /// An absolute path, or `s3://bucket/prefix`.
+    pub target: String,
+    /// Name of the secret with the S3 credentials; empty for a directory.
+    pub secret: String,
+    pub schedule: String,
+    pub time_zone: String,
+    pub keep: String,
+    /// Encrypts the files. It is not the password of volume backups, which workers learn.
+    pub key: Secret,
+    pub attempts: Attempts,
+    pub done: Option<Timestamp>,
+    /// Name of the last file that was written.
+    pub file: String,
+}
+
+/// A recorded time that is further ahead than this comes from a clock that was wrong.
+const CLOCK_MARGIN: Millis = Millis::from_secs(600);
+
+impl ClusterBackup {
+    /// # Errors
+    /// Names the option of `swarm backup` that is wrong.
+    pub fn check(&self) -> Result<(), Fault> {
+        match (is_bucket("TARGET", &self.target)?, self.secret.is_empty()) {
+            (true, true) => {
+                Err(Fault::invalid("--secret", "name the secret that holds the S3 credentials"))
+            }
+            (false, false) => Err(Fault::invalid("--secret", "needs a target in S3")),
+            _ => self.parse_schedule().and_then(|_| self.parse_keep()).map(drop),
+        }
+    }
+
+    fn parse_schedule(&self) -> Result<Schedule, Fault> {
+        Schedule::parse(&self.schedule, &self.time_zone)
+            .map_err(|message| Fault::invalid("--schedule", message))
+    }
+
+    /// # Errors
+    /// The text is no retention policy.
+    pub fn parse_keep(&self) -> Result<BackupKeep, Fault> {
+        parse_keep("--keep", &self.keep)
+    }
+
+    /// The next scheduled time, or an earlier retry.
+    #[must_use]
+    pub fn next(&self, now: Timestamp) -> Option<Timestamp> {
+        if self.attempts.last > now + CLOCK_MARGIN {
+            return Some(now);
+        }
+        let scheduled = self.parse_schedule().ok()?.next_after(self.attempts.last);
+        scheduled.into_iter().chain(self.attempts.retry_at(RETRY_FIRST, RETRY_LONGEST)).min()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_backup_is_retried_with_growing_pauses_until_the_next_is_due() {
+        let mut backup = ClusterBackup { schedule: "*/2 * * * *".into(), ..Default::default() };
+        let mut seconds = Vec::new();
+        for _ in 0..5 {
+            let now = backup.next(backup.attempts.last).unwrap();
+            seconds.push(now.0 / 1_000);
+            backup.attempts.record(now, Some("the server is down".into()), true);
+        }
+        assert_eq!(seconds, [120, 130, 150, 190, 240]);
+        backup.attempts.record(Timestamp(9_000_000), None, true);
+        assert_eq!(backup.next(Timestamp(1)), Some(Timestamp(1)), "the clock was set back");
+    }
+}

@@ -1,0 +1,121 @@
+//! Turns a user's command into a job: which volumes take part, and which node runs it.
+
+use types::{NodeId, Volume, VolumeAction, VolumeJob, VolumePhase};
+
+use super::runs_group_jobs;
+use crate::group::Group;
+use crate::{Input, failover};
+
+#[derive(Clone, Debug)]
+pub struct JobRequest {
+    pub action: VolumeAction,
+    /// Leaves out the other volumes of the task.
+    pub is_alone: bool,
+    pub accepts_repository: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum JobRefusal {
+    /// Another job has to end first.
+    Busy,
+    /// The volume is moving or opening, or its node has not reported yet.
+    NotReady,
+    Impossible(String),
+}
+
+impl JobRequest {
+    #[must_use]
+    pub fn new(action: VolumeAction) -> Self {
+        Self { action, is_alone: false, accepts_repository: false }
+    }
+}
+
+/// Returns the records that get the job, beginning with that of `volume`.
+///
+/// # Errors
+/// The job cannot begin now.
+pub fn request_job(
+    input: Input<'_>,
+    volume: &Volume,
+    request: &JobRequest,
+) -> Result<Vec<Volume>, JobRefusal> {
+    let action = &request.action;
+    if volume.policy().backup.is_none() && !matches!(action, VolumeAction::Use { .. }) {
+        return Err(JobRefusal::Impossible(
+            "it has no backups: give it the label shoal.backup".into(),
+        ));
+    }
+    let group = Group::of(input.view, volume);
+    let node = choose_node(input, volume, &group, action)?;
+    let mut job = VolumeJob::new(input.view.index() + 1, node, action.clone());
+    let mut members = vec![volume.clone()];
+    if runs_group_jobs(input, node) {
+        let joins = |other: &Volume| !request.is_alone && joins(input, &job, volume, other);
+        members.extend(group.volumes.into_iter().filter(joins));
+        job.group = members.iter().map(|member| member.id).collect();
+        job.accepts_repository = request.accepts_repository;
+    } else if *action == VolumeAction::Verify || failover::is_stranded(input, volume) {
+        let name = input.view.node_name(node);
+        return Err(JobRefusal::Impossible(format!("upgrade {name} and all managers first")));
+    }
+    // A job that is stuck on a lost node must not keep a restore from taking over.
+    let is_busy = |member: &Volume| {
+        member.job.as_ref().is_some_and(|own| !input.is_lost(own.node) || !job.fetches_first())
+    };
+    if members.iter().any(is_busy) {
+        return Err(JobRefusal::Busy);
+    }
+    for member in &mut members {
+        let is_stranded = failover::is_stranded(input, member);
+        let is_ready = member.target.is_none()
+            && member.phase == VolumePhase::Open
+            && input.replica(member, member.home).is_some();
+        if !is_stranded && !is_ready {
+            return Err(JobRefusal::NotReady);
+        }
+        if member.phase == VolumePhase::Replacing {
+            member.phase = VolumePhase::Missing;
+        }
+        member.job =
+            Some(VolumeJob { is_rescue: is_stranded && job.fetches_first(), ..job.clone() });
+    }
+    Ok(members)
+}
+
+fn choose_node(
+    input: Input<'_>,
+    volume: &Volume,
+    group: &Group,
+    action: &VolumeAction,
+) -> Result<NodeId, JobRefusal> {
+    if !failover::is_stranded(input, volume) {
+        return volume.home.ok_or(JobRefusal::NotReady);
+    }
+    if !matches!(action, VolumeAction::Restore { .. } | VolumeAction::Verify) {
+        return Err(JobRefusal::NotReady);
+    }
+    let mut available = group.volumes.iter().filter(|other| !failover::is_stranded(input, other));
+    match available.find_map(|other| other.home) {
+        Some(node) => Ok(node),
+        None => failover::refuge(input, group).map_err(|why| JobRefusal::Impossible(why.into())),
+    }
+}
+
+/// `true` if `other` belongs in the job that a user asked for on `volume`.
+fn joins(input: Input<'_>, job: &VolumeJob, volume: &Volume, other: &Volume) -> bool {
+    let is_stranded = failover::is_stranded(input, other);
+    let is_here = other.home == Some(job.node);
+    other.id != volume.id
+        && other.policy().backup.is_some()
+        && match job.action {
+            VolumeAction::Backup => {
+                is_here && !is_stranded && input.local(&other.name, other.home).is_some()
+            }
+            // A record from an old cluster backup may know of no backups of either volume.
+            VolumeAction::Restore { name: None, .. } | VolumeAction::Verify => {
+                (is_here || is_stranded)
+                    && (other.backup_done.is_some() || volume.backup_done.is_none())
+            }
+            VolumeAction::Restore { .. } | VolumeAction::Use { .. } | VolumeAction::Prune => false,
+        }
+}

@@ -1,0 +1,240 @@
+//! Schedules, retries, empty starts, and the steps of a restore.
+
+use types::{Findings, JobOutcome, PruneResult, RepositoryId, VolumeJob};
+use volumes::{JobRefusal, JobRequest, request_job};
+
+use super::*;
+
+const DAY: u64 = 86_400;
+const RESTORE: VolumeAction = VolumeAction::Restore { at: None, name: None };
+
+impl Scene {
+    /// Node a has these volumes of one task, and each has been backed up once.
+    fn backed_up(names: &[&str], labels: &str) -> Self {
+        let mut scene = Self::new("service db replicas=1", labels);
+        let service = scene.view.service(service_id("db")).unwrap().clone();
+        let mut spec = ServiceSpec::clone(&service.spec);
+        let mount = spec.task.container.mounts.remove(0);
+        let named = |name: &&str| Mount {
+            source: (*name).into(),
+            target: format!("/{name}"),
+            ..mount.clone()
+        };
+        spec.task.container.mounts = names.iter().map(named).collect();
+        let expect = service.meta.spec_version;
+        apply(
+            &mut scene.view,
+            Author::Api,
+            Change::UpdateService { id: service.id, expect, spec: spec.into() },
+        );
+        for node in ["a", "b", "c"] {
+            scene.report(node).volumes.runs_group_jobs = true;
+        }
+        scene.holds("a", names);
+        scene.settle();
+        scene.holds("a", names);
+        scene.ask(VolumeAction::Backup).unwrap();
+        scene.finish("a", Ok(()), Findings { data_created: Some(Timestamp(1)), ..found("one") });
+        scene
+    }
+
+    /// The node reports these volumes as open, in their present generations.
+    fn holds(&mut self, node: &str, names: &[&str]) {
+        let volumes: Vec<_> =
+            names.iter().filter_map(|name| self.view.volume(name).cloned()).collect();
+        let report = self.report(node);
+        let local = |name: &&str| LocalVolume { name: (*name).into(), ..LocalVolume::default() };
+        report.volumes.local = names.iter().map(local).collect();
+        report.seen = volumes.iter().map(|one| (one.id, one.version)).collect();
+        let open = |one: &Arc<Volume>| {
+            ReplicaReport::new(one.id, one.name.clone(), one.generation, ReplicaState::Open)
+        };
+        report.volumes.replicas = volumes.iter().map(open).collect();
+    }
+
+    fn ask(&mut self, action: VolumeAction) -> Result<VolumeJob, JobRefusal> {
+        let volume = self.settle();
+        let members = request_job(self.input(), &volume, &JobRequest::new(action))?;
+        let job = members[0].job.clone().unwrap();
+        for member in members {
+            apply(&mut self.view, Author::Api, Change::SetVolume(Box::new(member)));
+        }
+        Ok(job)
+    }
+
+    /// The node reports this for each volume that has a job.
+    fn answer(&mut self, node: &str, outcome: &JobOutcome) -> Volume {
+        for volume in self.view.clone().volumes() {
+            let Some(job) = &volume.job else { continue };
+            let replicas = &mut self.report(node).volumes.replicas;
+            let known = replicas.extract_if(.., |one| one.id == volume.id).next();
+            let none = ReplicaReport::new(volume.id, volume.name.clone(), 0, ReplicaState::Partial);
+            let outcome = Some(JobOutcome { number: job.number, ..outcome.clone() });
+            replicas.push(ReplicaReport { outcome, ..known.unwrap_or(none) });
+        }
+        self.settle()
+    }
+
+    fn finish(&mut self, node: &str, result: Result<(), &str>, findings: Findings) -> Volume {
+        let result = result.map(|()| "done".to_owned()).map_err(str::to_owned);
+        self.answer(node, &JobOutcome { findings, ..JobOutcome::new(0, result) })
+    }
+
+    fn fetch(&mut self, node: &str) -> Volume {
+        self.answer(node, &JobOutcome { is_fetched: true, ..JobOutcome::new(0, Ok(String::new())) })
+    }
+
+    /// The action that is under way so much later.
+    fn after(&mut self, seconds: u64) -> Option<VolumeAction> {
+        self.now = self.now + Millis::from_secs(seconds);
+        self.settle().job.map(|job| job.action)
+    }
+
+    fn lose(&mut self, node: &str, silence: u64) {
+        self.monotonic.0 += silence;
+        self.facts.reports.remove(&node_id(node));
+        let status = NodeStatus { state: NodeState::Down, ..NodeStatus::default() };
+        apply(
+            &mut self.view,
+            Author::Dispatch,
+            Change::SetNodeStatus { id: node_id(node), status },
+        );
+        for other in ["b", "c"] {
+            self.report(other);
+        }
+    }
+
+    fn said(&mut self) -> String {
+        let volume = self.settle();
+        status(self.input(), &volume).join("; ")
+    }
+
+    fn phases(&self) -> Vec<VolumePhase> {
+        self.view.volumes().map(|volume| volume.phase).collect()
+    }
+}
+
+fn found(id: &str) -> Findings {
+    Findings { repository: Some(RepositoryId::new("/mnt", id)), ..Findings::default() }
+}
+
+#[test]
+fn a_failed_backup_is_retried_with_growing_pauses_and_stays_visible() {
+    let mut scene = Scene::backed_up(&["data"], "backup=/mnt/");
+    assert_eq!(scene.settle().backups.repository_at("/mnt/"), Some("one"));
+    assert_eq!(scene.after(DAY), Some(VolumeAction::Backup));
+    for pause in [10, 20, 40] {
+        scene.finish("a", Err("down"), Findings::default());
+        assert_eq!([scene.after(pause - 1), scene.after(1)], [None, Some(VolumeAction::Backup)]);
+    }
+    scene.finish("a", Err("down"), Findings::default());
+    scene.ask(VolumeAction::Verify).unwrap();
+    scene.finish("a", Ok(()), Findings::default());
+    assert_eq!(scene.said(), "not backed up: down");
+    scene.after(80);
+    scene.finish("a", Ok(()), found("one"));
+    assert_eq!((scene.said(), scene.after(600)), (String::new(), None));
+}
+
+#[test]
+fn no_backup_is_scheduled_after_an_empty_start_until_a_user_restores_or_backs_up() {
+    for action in [RESTORE, VolumeAction::Backup] {
+        let mut scene = Scene::backed_up(&["data"], "backup=/mnt");
+        scene.lose("a", 20_000);
+        let accepted = Volume { accepts_loss: true, ..scene.settle() };
+        apply(&mut scene.view, Author::Api, Change::SetVolume(Box::new(accepted)));
+        let node = scene.settle().home.map(|node| scene.view.node_name(node)).unwrap();
+        scene.holds(&node, &["data"]);
+        assert_eq!(scene.after(3 * DAY), None);
+        assert!(scene.said().contains("backups are paused"));
+        scene.ask(action.clone()).unwrap();
+        scene.finish(&node, Err("down"), Findings::default());
+        assert_eq!(scene.after(DAY), None);
+        scene.ask(action.clone()).unwrap();
+        let volume = scene.finish(&node, Ok(()), Findings::default());
+        assert_eq!(volume.backups.empty_start.is_some(), action == VolumeAction::Backup);
+        assert_eq!(scene.after(DAY), Some(VolumeAction::Backup));
+        assert_eq!(scene.settle().backups.empty_start, None);
+    }
+}
+
+#[test]
+fn a_volume_that_was_created_again_counts_as_an_empty_start() {
+    let mut scene = Scene::backed_up(&["data"], "backup=/mnt");
+    scene.after(DAY);
+    scene.finish(
+        "a",
+        Err("new"),
+        Findings { data_created: Some(Timestamp(2)), ..Findings::default() },
+    );
+    assert_eq!(scene.after(DAY), None);
+    assert!(scene.said().starts_with("backups are paused"));
+}
+
+#[test]
+fn the_tasks_of_a_group_stop_only_once_its_backups_are_fetched() {
+    use VolumePhase::{Open, Replacing};
+    let mut scene = Scene::backed_up(&["data", "log"], "backup=/mnt");
+    assert_eq!(scene.ask(RESTORE).unwrap().group.len(), 2);
+    assert_eq!(scene.ask(RESTORE), Err(JobRefusal::Busy));
+    scene.finish("a", Err("damaged"), Findings::default());
+    assert_eq!(scene.phases(), [Open, Open]);
+    scene.ask(RESTORE).unwrap();
+    scene.settle();
+    assert_eq!(scene.phases(), [Open, Open]);
+    scene.fetch("a");
+    assert_eq!(scene.phases(), [Replacing, Replacing]);
+    scene.finish("a", Ok(()), Findings::default());
+    assert_eq!(scene.phases(), [Open, Open]);
+}
+
+#[test]
+fn a_lost_volume_changes_its_node_only_with_fetched_data_and_is_never_open_without_it() {
+    let mut scene = Scene::backed_up(&["data"], "backup=/mnt");
+    scene.lose("a", 5_000);
+    assert_eq!(scene.ask(VolumeAction::Backup), Err(JobRefusal::NotReady));
+    let node = scene.ask(RESTORE).map(|job| scene.view.node_name(job.node)).unwrap();
+    assert_eq!(scene.finish(&node, Err("damaged"), Findings::default()).home, Some(node_id("a")));
+    scene.ask(RESTORE).unwrap();
+    assert_eq!(scene.fetch(&node).generation, 1, "its task may still be running");
+    scene.lose("a", 15_000);
+    let volume = scene.settle();
+    assert_eq!((volume.home, volume.phase), (Some(node_id(&node)), VolumePhase::Replacing));
+    let volume = scene.finish(&node, Err("cannot rename"), Findings::default());
+    assert_eq!((volume.phase, volume.backups.empty_start), (VolumePhase::Missing, None));
+}
+
+#[test]
+fn a_node_of_an_earlier_release_gets_only_jobs_that_it_knows() {
+    let mut scene = Scene::backed_up(&["data", "log"], "backup=/mnt");
+    scene.report("a").volumes.runs_group_jobs = false;
+    assert!(matches!(scene.ask(VolumeAction::Verify), Err(JobRefusal::Impossible(_))));
+    assert_eq!(scene.ask(RESTORE).unwrap().group, []);
+    assert_eq!(scene.settle().phase, VolumePhase::Replacing);
+}
+
+#[test]
+fn a_blocked_prune_is_retried_and_shown_once_it_is_overdue() {
+    let mut scene = Scene::backed_up(&["data"], "backup=/mnt,backup-schedule=@yearly");
+    let pruned = |result| Findings { prune: Some(result), ..Findings::default() };
+    scene.ask(VolumeAction::Backup).unwrap();
+    scene.finish("a", Ok(()), pruned(PruneResult::Busy));
+    assert_eq!((scene.said(), scene.after(7 * 3_600)), (String::new(), Some(VolumeAction::Prune)));
+    scene.finish("a", Err("locked"), pruned(PruneResult::Busy));
+    assert!(scene.said().starts_with("pruning is overdue"));
+    assert_eq!(scene.after(20), Some(VolumeAction::Prune));
+    scene.finish("a", Ok(()), pruned(PruneResult::Done));
+    assert_eq!((scene.said(), scene.after(DAY)), (String::new(), None));
+}
+
+#[test]
+fn verification_follows_its_schedule_and_a_failure_keeps_the_last_success() {
+    let labels = "backup=/mnt,backup-schedule=@yearly,backup-verify-schedule=@daily";
+    let mut scene = Scene::backed_up(&["data"], labels);
+    assert_eq!(scene.after(0), Some(VolumeAction::Verify));
+    let verified = scene.finish("a", Ok(()), Findings::default()).backups.verified;
+    assert_eq!(verified, Some(scene.now));
+    assert_eq!([scene.after(60), scene.after(DAY)], [None, Some(VolumeAction::Verify)]);
+    assert_eq!(scene.finish("a", Err("corrupt"), Findings::default()).backups.verified, verified);
+    assert_eq!(scene.said(), "not verified: corrupt");
+}

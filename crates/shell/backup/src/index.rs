@@ -1,0 +1,215 @@
+//! The index, which says where each blob is stored, and the layout of packs.
+//!
+//! The index only saves time: every pack ends with a header that lists its blobs, so the contents
+//! of a damaged index file can be recovered.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use crate::crypto::{Id, Key};
+use crate::repository::files;
+use crate::target::FILE_BYTES_MAX;
+use crate::{Repository, bad, is_outage, parallel};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Kind {
+    Data = 0,
+    Tree = 1,
+}
+
+pub(crate) type BlobKey = (Kind, Id);
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Blob {
+    pub(crate) id: Id,
+    #[serde(rename = "type")]
+    pub(crate) kind: Kind,
+    pub(crate) offset: u32,
+    pub(crate) length: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) uncompressed_length: Option<u32>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Pack {
+    pub(crate) id: Id,
+    pub(crate) blobs: Vec<Blob>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct IndexFile {
+    pub(crate) packs: Option<Vec<Pack>>,
+}
+
+#[derive(Default)]
+pub(crate) struct Index {
+    /// All index files, including the unreadable ones.
+    pub(crate) files: Vec<Id>,
+    pub(crate) unreadable: Vec<Id>,
+    /// The size of every pack file, indexed or not.
+    pub(crate) sizes: BTreeMap<Id, u64>,
+    /// The indexed packs that exist.
+    pub(crate) packs: BTreeMap<Id, Vec<Blob>>,
+    /// Packs with a wrong size or wrong contents. Some of their blobs may still be readable.
+    pub(crate) damaged: BTreeSet<Id>,
+    /// Indexed packs that do not exist.
+    pub(crate) missing: BTreeSet<Id>,
+    places: BTreeMap<BlobKey, Vec<(Id, Blob)>>,
+}
+
+impl Blob {
+    pub(crate) fn key(&self) -> BlobKey {
+        (self.kind, self.id)
+    }
+
+    pub(crate) fn range(&self) -> Range<u64> {
+        u64::from(self.offset)..u64::from(self.offset) + u64::from(self.length)
+    }
+
+    pub(crate) fn plain_length(&self) -> u64 {
+        let stored = || u64::from(self.length).saturating_sub(SEAL_BYTES);
+        self.uncompressed_length.map_or_else(stored, u64::from)
+    }
+
+    /// Returns the blob's contents only if they match its ID.
+    pub(crate) fn open(&self, key: &Key, sealed: &[u8]) -> io::Result<Vec<u8>> {
+        let mut plain = key.open(sealed)?;
+        if let Some(length) = self.uncompressed_length {
+            plain = zstd::bulk::decompress(&plain, FILE_BYTES_MAX.min(length.into()) as usize)?;
+        }
+        let is_sound = Id::of(&plain) == self.id && plain.len() as u64 == self.plain_length();
+        if is_sound { Ok(plain) } else { Err(bad(format!("blob {} is damaged", self.id))) }
+    }
+
+    /// The blob's entry in the header of its pack.
+    pub(crate) fn header_entry(&self) -> Vec<u8> {
+        let flag = if self.uncompressed_length.is_some() { COMPRESSED } else { 0 };
+        let mut entry = vec![flag | self.kind as u8];
+        entry.extend(self.length.to_le_bytes());
+        entry.extend(self.uncompressed_length.into_iter().flat_map(u32::to_le_bytes));
+        entry.extend(self.id.0);
+        entry
+    }
+}
+
+impl Index {
+    pub(crate) fn load(repository: &Repository) -> io::Result<Self> {
+        let mut documents = repository.documents::<IndexFile>(INDEX)?;
+        if documents.has_changed {
+            // A prune writes its new index files before it removes the old ones.
+            documents = repository.documents(INDEX)?;
+        }
+        let sizes = files(&repository.target, "data")?.into_iter();
+        let mut index =
+            Self { sizes: sizes.map(|(id, file)| (id, file.size)).collect(), ..Self::default() };
+        index.unreadable = documents.unreadable.iter().map(|(id, _)| *id).collect();
+        index.files.clone_from(&index.unreadable);
+        let mut packs = BTreeMap::<Id, Vec<Blob>>::new();
+        for (id, _, file) in documents.read {
+            index.files.push(id);
+            for pack in file.packs.into_iter().flatten() {
+                packs.entry(pack.id).or_default().extend(pack.blobs);
+            }
+        }
+        for (id, mut blobs) in packs {
+            blobs.sort_by_key(|blob| blob.offset);
+            blobs.dedup_by_key(|blob| blob.offset);
+            match index.sizes.get(&id) {
+                Some(size) => index.add(Pack { id, blobs }, *size),
+                None => drop(index.missing.insert(id)),
+            }
+        }
+        Ok(index)
+    }
+
+    pub(crate) fn add(&mut self, pack: Pack, size: u64) {
+        let stored = |blob: &Blob| u64::from(blob.length) + blob.header_entry().len() as u64;
+        if pack.blobs.iter().map(stored).sum::<u64>() + SEAL_BYTES + TRAILER_BYTES != size {
+            self.damaged.insert(pack.id);
+        }
+        for blob in &pack.blobs {
+            self.places
+                .entry(blob.key())
+                .or_insert_with(|| Vec::with_capacity(1))
+                .push((pack.id, *blob));
+        }
+        self.sizes.insert(pack.id, size);
+        self.packs.insert(pack.id, pack.blobs);
+    }
+
+    /// Adds the packs that no readable index file names, from their own headers.
+    pub(crate) fn recover(&mut self, repository: &Repository) -> io::Result<()> {
+        let unindexed = self.sizes.iter().filter(|(id, _)| !self.packs.contains_key(id));
+        let unindexed: Vec<(Id, u64)> = unindexed.map(|(id, size)| (*id, *size)).collect();
+        let headers =
+            parallel::map(&unindexed, |(id, size)| match read_header(repository, *id, *size) {
+                Err(error) if is_outage(&error) => Err(error),
+                header => Ok(header.ok()),
+            })?;
+        for ((id, size), blobs) in unindexed.into_iter().zip(headers) {
+            blobs.into_iter().for_each(|blobs| self.add(Pack { id, blobs }, size));
+        }
+        Ok(())
+    }
+
+    /// Every place of a blob, those in damaged packs last.
+    pub(crate) fn places(&self, key: BlobKey) -> impl Iterator<Item = (Id, Blob)> + '_ {
+        let all = self.places.get(&key).into_iter().flatten().copied();
+        let sound = all.clone().filter(|(pack, _)| !self.damaged.contains(pack));
+        sound.chain(all.filter(|(pack, _)| self.damaged.contains(pack)))
+    }
+
+    /// A pack that has the blob and is not known to be damaged.
+    pub(crate) fn sound_pack(&self, key: BlobKey) -> Option<Id> {
+        self.places(key).next().map(|(pack, _)| pack).filter(|pack| !self.damaged.contains(pack))
+    }
+}
+
+fn read_header(repository: &Repository, id: Id, size: u64) -> io::Result<Vec<Blob>> {
+    let damaged = || bad("the pack's header is damaged");
+    let path = pack_path(id);
+    let end = size.checked_sub(TRAILER_BYTES).ok_or_else(damaged)?;
+    let trailer = repository.target.get(&path, Some(end..size))?;
+    let length = u32::from_le_bytes(trailer.try_into().map_err(|_| damaged())?);
+    let start = end.checked_sub(length.into()).filter(|start| *start < end).ok_or_else(damaged)?;
+    let header = repository.key.open(&repository.target.get(&path, Some(start..end))?)?;
+    parse_header(&header).ok_or_else(damaged)
+}
+
+fn parse_header(mut header: &[u8]) -> Option<Vec<Blob>> {
+    fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+        let (first, rest) = bytes.split_first_chunk()?;
+        *bytes = rest;
+        Some(*first)
+    }
+    let mut blobs = Vec::new();
+    let mut offset = 0_u32;
+    while let Some([flags]) = take(&mut header) {
+        let kind = *[Kind::Data, Kind::Tree].get(usize::from(flags & !COMPRESSED))?;
+        let length = u32::from_le_bytes(take(&mut header)?);
+        let uncompressed_length = match flags & COMPRESSED {
+            0 => None,
+            _ => Some(u32::from_le_bytes(take(&mut header)?)),
+        };
+        blobs.push(Blob { id: Id(take(&mut header)?), kind, offset, length, uncompressed_length });
+        offset = offset.checked_add(length)?;
+    }
+    Some(blobs)
+}
+
+pub(crate) fn pack_path(id: Id) -> String {
+    format!("data/{:02x}/{id}", id.0[0])
+}
+
+pub(crate) const INDEX: &str = "index";
+
+/// The bit of a header entry that marks a compressed blob.
+const COMPRESSED: u8 = 2;
+/// Encryption adds an IV and a MAC.
+const SEAL_BYTES: u64 = 32;
+/// A pack ends with the length of its header.
+const TRAILER_BYTES: u64 = 4;

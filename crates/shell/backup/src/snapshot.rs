@@ -1,0 +1,139 @@
+//! Snapshot files, and the tags in which Shoal notes how a backup was made.
+
+use std::{fmt, io};
+
+use base::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::crypto::Id;
+use crate::{Repository, bad, some_of};
+
+/// One backup of a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Snapshot {
+    #[serde(rename = "ID")]
+    pub(crate) id: Id,
+    /// The moment of its data, in milliseconds since 1970. The backups of a group share it.
+    pub time_ms: u64,
+    pub size_bytes: u64,
+    /// Bytes by which it made the repository grow.
+    pub added_bytes: u64,
+    /// The volume had recently lost its data and started empty.
+    pub is_after_empty_start: bool,
+    /// The other volumes that were captured in the same freeze.
+    pub group: Vec<String>,
+    #[serde(skip)]
+    pub(crate) tree: Id,
+}
+
+/// The backups of one volume.
+#[derive(Clone, Debug, Default)]
+pub struct Snapshots {
+    pub volume: String,
+    /// The oldest first.
+    pub all: Vec<Snapshot>,
+    /// Paths of the snapshot files that cannot be read. They may belong to any volume.
+    pub unreadable: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct SnapshotFile {
+    time: String,
+    tree: Id,
+    paths: Option<Vec<String>>,
+    tags: Option<Vec<String>>,
+    #[serde(default)]
+    summary: Value,
+}
+
+impl Snapshots {
+    /// The first few unreadable files, for a message; `None` if there are none.
+    #[must_use]
+    pub fn name_unreadable(&self) -> Option<String> {
+        (!self.unreadable.is_empty()).then(|| some_of(&self.unreadable))
+    }
+}
+
+impl fmt::Display for Snapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.8} of {}", self.id.to_string(), Timestamp(self.time_ms))
+    }
+}
+
+impl Repository {
+    /// The backups that Shoal has made of a volume.
+    pub fn snapshots(&self, volume: &str) -> io::Result<Snapshots> {
+        let files = self.documents::<SnapshotFile>(SNAPSHOTS)?;
+        let mut unreadable: Vec<String> = files.unreadable.iter().map(|one| path(one.0)).collect();
+        let mut all = Vec::new();
+        for (id, _, file) in files.read {
+            let tags = file.tags.unwrap_or_default();
+            if file.paths != Some(vec![format!("/{volume}")]) || tags.iter().all(|tag| tag != TAG) {
+                continue;
+            }
+            let Ok(time) = file.time.parse::<jiff::Timestamp>() else {
+                unreadable.push(path(id));
+                continue;
+            };
+            let group = tags.iter().filter_map(|tag| tag.strip_prefix(GROUP_TAG));
+            all.push(Snapshot {
+                id,
+                time_ms: time.as_millisecond().try_into().unwrap_or(0),
+                size_bytes: file.summary["total_bytes_processed"].as_u64().unwrap_or(0),
+                added_bytes: file.summary["data_added_packed"].as_u64().unwrap_or(0),
+                is_after_empty_start: tags.iter().any(|tag| tag == EMPTY_START_TAG),
+                group: group.map(str::to_owned).collect(),
+                tree: file.tree,
+            });
+        }
+        all.sort_by_key(|snapshot| snapshot.time_ms);
+        Ok(Snapshots { volume: volume.to_owned(), all, unreadable })
+    }
+
+    /// The trees of all snapshots, including those that restic has made.
+    pub(crate) fn roots(&self) -> io::Result<Vec<Id>> {
+        let files = self.documents::<SnapshotFile>(SNAPSHOTS)?;
+        let unreadable: Vec<String> = files.unreadable.iter().map(|one| path(one.0)).collect();
+        if !unreadable.is_empty() {
+            let names = some_of(&unreadable);
+            return Err(bad(format!("cannot read {names}: repair or remove the damaged files")));
+        }
+        Ok(files.read.iter().map(|(_, _, file)| file.tree).collect())
+    }
+
+    /// Writes a snapshot, reads it back, and gives it its ID.
+    pub(crate) fn add_snapshot(&self, volume: &str, snapshot: Snapshot) -> io::Result<Snapshot> {
+        let Snapshot { time_ms, size_bytes, added_bytes, tree, .. } = snapshot;
+        let mut tags = vec![TAG.to_owned()];
+        tags.extend(snapshot.is_after_empty_start.then(|| EMPTY_START_TAG.to_owned()));
+        tags.extend(snapshot.group.iter().map(|name| format!("{GROUP_TAG}{name}")));
+        let file = json!({
+            "time": base::time::rfc3339_ns(time_ms * 1_000_000), "tree": tree,
+            "paths": [format!("/{volume}")], "hostname": TAG, "username": "root", "tags": tags,
+            "summary": { "total_bytes_processed": size_bytes, "data_added_packed": added_bytes },
+        });
+        let id = self.put_document(SNAPSHOTS, &file)?;
+        self.document::<SnapshotFile>(SNAPSHOTS, id)?;
+        Ok(Snapshot { id, ..snapshot })
+    }
+}
+
+#[cfg(test)]
+impl Snapshot {
+    pub(crate) fn example(time_ms: u64, is_after_empty_start: bool, group: &[&str]) -> Self {
+        let id = Id::of(&time_ms.to_le_bytes());
+        let group = group.iter().map(|name| (*name).to_owned()).collect();
+        Self { id, time_ms, size_bytes: 0, added_bytes: 0, is_after_empty_start, group, tree: id }
+    }
+}
+
+pub(crate) fn path(id: Id) -> String {
+    format!("{SNAPSHOTS}/{id}")
+}
+
+const SNAPSHOTS: &str = "snapshots";
+const TAG: &str = "shoal";
+const EMPTY_START_TAG: &str = "shoal-after-empty-start";
+const GROUP_TAG: &str = "shoal-with=";

@@ -1,0 +1,124 @@
+//! Requests to S3, against a small server on the loopback interface that keeps objects in memory.
+
+#![allow(clippy::unwrap_used)] // A test: see the lints of the workspace.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+
+use backup::{Bucket, BucketAccess, Repository, Source, Target};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use md5::{Digest, Md5};
+
+#[derive(Default)]
+struct Server {
+    objects: BTreeMap<String, Vec<u8>>,
+    pack_reads: usize,
+    has_damaged_an_upload: bool,
+}
+
+impl Server {
+    fn respond(&mut self, head: &[String], mut body: Vec<u8>) -> (u16, Vec<u8>) {
+        let header = |name: &str| head.iter().find_map(|line| line.strip_prefix(name));
+        let words: Vec<&str> = head[0].split(' ').collect();
+        let (path, query) = words[1].trim_start_matches("/vault/").split_once('?').unwrap();
+        match words[0] {
+            "PUT" => {
+                if path.starts_with("data/")
+                    && !std::mem::replace(&mut self.has_damaged_an_upload, true)
+                {
+                    body[0] ^= 1;
+                }
+                if header("content-md5: ") != Some(&STANDARD.encode(Md5::digest(&body))) {
+                    return (400, b"<Code>BadDigest</Code>".to_vec());
+                }
+                self.objects.insert(path.to_owned(), body);
+                (200, Vec::new())
+            }
+            "DELETE" => (204, self.objects.remove(path).map(|_| Vec::new()).unwrap()),
+            _ if path.is_empty() => (200, self.list(query).into_bytes()),
+            _ => {
+                self.pack_reads += usize::from(path.starts_with("data/"));
+                let range = header("range: bytes=").and_then(|range| range.split_once('-'));
+                let range = range.map(|(from, to)| from.parse().unwrap()..=to.parse().unwrap());
+                match (self.objects.get(path), range) {
+                    (None, _) => (404, b"<Code>NoSuchKey</Code>".to_vec()),
+                    (Some(object), None) => (200, object.clone()),
+                    (Some(object), Some(range)) => (206, object[range].to_vec()),
+                }
+            }
+        }
+    }
+
+    fn list(&self, query: &str) -> String {
+        let prefix = query.split('&').find_map(|pair| pair.strip_prefix("prefix=")).unwrap();
+        let prefix = prefix.replace("%2F", "/");
+        let mut xml =
+            r#"<ListBucketResult xmlns="http://s3.amazonaws.com/doc/2006-03-01/">"#.to_owned();
+        for (key, object) in self.objects.iter().filter(|(key, _)| key.starts_with(&prefix)) {
+            xml += &format!("<Contents><Key>{key}</Key><Size>{}</Size></Contents>", object.len());
+        }
+        xml + "</ListBucketResult>"
+    }
+}
+
+fn serve(server: &Mutex<Server>, mut stream: TcpStream) {
+    let mut reader = BufReader::new(&stream);
+    let lines = reader.by_ref().lines().map(Result::unwrap);
+    let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+    let length = head.iter().find_map(|line| line.strip_prefix("content-length: "));
+    let mut body = vec![0; length.map_or(0, |length| length.parse().unwrap())];
+    reader.read_exact(&mut body).unwrap();
+    let (status, body) = server.lock().unwrap().respond(&head, body);
+    let length = body.len();
+    write!(stream, "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n")
+        .unwrap();
+    stream.write_all(&body).unwrap();
+}
+
+#[test]
+fn uploads_carry_checksums_and_a_restore_reads_packs_not_files() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let secret = format!(
+        "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b\nAWS_ENDPOINT_URL=http://{}",
+        listener.local_addr().unwrap()
+    );
+    let server = Arc::new(Mutex::new(Server::default()));
+    let shared = Arc::clone(&server);
+    std::thread::spawn(move || listener.incoming().for_each(|one| serve(&shared, one.unwrap())));
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let access = BucketAccess::parse(&secret).unwrap();
+    rustls::crypto::ring::default_provider().install_default().unwrap();
+    let client = reqwest::Client::builder().no_proxy().tls_certs_only([]).build().unwrap();
+    let bucket = Bucket::new("vault", access, client, runtime.handle().clone()).unwrap();
+    let repository = Repository::open_or_create(Target::S3(Box::new(bucket)), "word").unwrap();
+
+    let dir = tempfile::tempdir().unwrap();
+    let file =
+        |root: &str, number: u32| dir.path().join(format!("{root}/{}/{number}", number % 20));
+    for number in 0..200 {
+        std::fs::create_dir_all(file("data", number).parent().unwrap()).unwrap();
+        std::fs::write(file("data", number), number.to_string()).unwrap();
+    }
+    let source = Source {
+        repository: &repository,
+        volume: "data",
+        directory: dir.path().join("data"),
+        group: Vec::new(),
+        is_after_empty_start: false,
+        reads_all: true,
+    };
+    let saved = backup::save(&[source], dir.path(), &mut copy::NoWriters, &|| Ok(()));
+    let saved = saved.unwrap().remove(0).unwrap();
+    assert!(server.lock().unwrap().has_damaged_an_upload && saved.damaged.is_empty());
+
+    server.lock().unwrap().pack_reads = 0;
+    repository.restore(&saved.snapshot, &dir.path().join("restored"), &|| Ok(())).unwrap();
+    // One request for each level of directories, and one for all files.
+    assert_eq!(server.lock().unwrap().pack_reads, 4);
+    for number in 0..200 {
+        assert_eq!(std::fs::read_to_string(file("restored", number)).unwrap(), number.to_string());
+    }
+}

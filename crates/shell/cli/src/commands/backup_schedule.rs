@@ -1,0 +1,80 @@
+//! The scheduled cluster backup: `shoal swarm backup --schedule` and `--status`.
+
+use std::time::Duration;
+
+use base::Timestamp;
+use engine::Body;
+use engine::object::ClusterBackupStatus;
+use http::Method;
+use serde_json::Value;
+
+use super::print_line;
+use super::restore::{Backup, read_or_create_key, send};
+use super::volume::cluster::age;
+use crate::client::{Daemon, query, read};
+use crate::error::CliError;
+
+const SCHEDULE: &str = "/shoal/swarm/backup/schedule";
+/// `info` is what people run when a cluster has no leader.
+const INFO_LIMIT: Duration = Duration::from_secs(1);
+
+pub(super) async fn set(
+    daemon: &mut Daemon,
+    args: &Backup,
+    schedule: &str,
+) -> Result<(), CliError> {
+    if schedule == "off" {
+        daemon.act(Method::DELETE, SCHEDULE).await?;
+        return print_line("The swarm is no longer backed up on a schedule. Existing files stay.");
+    }
+    let target = args.file.as_deref().and_then(|target| target.to_str());
+    let target =
+        target.ok_or_else(|| CliError::usage("FILE", "name a directory or s3://BUCKET"))?;
+    // Saved first, so that no backup is ever written with a key that nobody has.
+    let key = read_or_create_key(args.key_file.as_deref())?;
+    let options = query([
+        ("target", Some(target)),
+        ("schedule", Some(schedule)),
+        ("timezone", args.timezone.as_deref()),
+        ("keep", args.keep.as_deref()),
+        ("secret", args.secret.as_deref()),
+    ]);
+    let response = send(daemon, &format!("{SCHEDULE}?{options}"), &key, Body::default()).await?;
+    let answer: Value = read(response).await?;
+    let file = answer["File"].as_str().unwrap_or(target);
+    print_line(format!("The swarm is saved in {file}, and again on the schedule {schedule}."))
+}
+
+/// Fails unless the last attempt succeeded, so that monitoring can use the exit code.
+pub(super) async fn status(daemon: &mut Daemon) -> Result<(), CliError> {
+    let status: Option<ClusterBackupStatus> = daemon.get(SCHEDULE).await?;
+    let unset =
+        || CliError::failed("no cluster backup is scheduled: see `shoal swarm backup --help`");
+    let status = status.ok_or_else(unset)?;
+    let next = status.next_ms.map_or("never".to_owned(), |next| Timestamp(next).to_string());
+    let schedule = format!("{} {}", status.schedule, status.time_zone);
+    print_line(format!(
+        "Target:       {}\nSchedule:     {}\nKeep:         {}\nLast success: {}\nLast file:    {}\n\
+         Next attempt: {next}",
+        status.target,
+        schedule.trim_end(),
+        status.keep,
+        last_success(&status),
+        status.file,
+    ))?;
+    status
+        .error
+        .map_or(Ok(()), |why| Err(CliError::failed(format!("the last attempt failed: {why}"))))
+}
+
+/// The line of `shoal info`; `None` without a schedule.
+pub(super) async fn info_line(daemon: &mut Daemon) -> Option<String> {
+    let status = tokio::time::timeout(INFO_LIMIT, daemon.get(SCHEDULE)).await.ok()?;
+    let status: ClusterBackupStatus = Option::flatten(status.ok())?;
+    let failure = status.error.as_ref().map(|why| format!("; the last attempt failed: {why}"));
+    Some(format!("Cluster Backup: {}{}", last_success(&status), failure.unwrap_or_default()))
+}
+
+fn last_success(status: &ClusterBackupStatus) -> String {
+    status.age_ms.map_or("none yet".to_owned(), |ms| format!("{} ago", age(ms)))
+}

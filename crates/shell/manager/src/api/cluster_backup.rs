@@ -1,0 +1,41 @@
+//! Stores the setup of the scheduled cluster backup, and the result of each attempt.
+
+use ports::Store;
+use state::{Author, Change, ChangeSet, Proposal};
+use types::{ClusterBackup, ErrorCode, Fault, limits};
+
+use super::{ClusterApi, Turn};
+use crate::leader::fault_of_proposal;
+
+impl Turn {
+    /// Refuses a schedule that some manager could not store.
+    pub fn check_cluster_backup(&self, backup: &ClusterBackup) -> Result<(), Fault> {
+        if self.view.format_level() < limits::VOLUME_SAFETY_LEVEL {
+            let message = "scheduled cluster backups need all managers to be upgraded first";
+            return Err(Fault::new(ErrorCode::FailedPrecondition, message));
+        }
+        backup.check()
+    }
+
+    /// Replaces the schedule; `None` turns it off.
+    pub async fn set_cluster_backup(&self, backup: Option<ClusterBackup>) -> Result<(), Fault> {
+        match &backup {
+            Some(backup) => self.check_cluster_backup(backup)?,
+            None if self.view.format_level() < limits::VOLUME_SAFETY_LEVEL => return Ok(()),
+            None => {}
+        }
+        let change = Change::SetClusterBackup { expect: None, backup: backup.map(Box::new) };
+        self.write(vec![change]).await.map(drop)
+    }
+}
+
+impl ClusterApi {
+    /// Stores the result of an attempt, unless a user has changed the schedule meanwhile.
+    pub async fn record_cluster_backup(&self, backup: ClusterBackup) -> Result<(), Fault> {
+        let expect = Some(backup.configured);
+        let change = Change::SetClusterBackup { expect, backup: Some(Box::new(backup)) };
+        let atoms = vec![ChangeSet::one(Author::Api, change)];
+        let applied = self.store.propose(Proposal::new(self.now(), atoms)).await;
+        applied.map(drop).map_err(|error| fault_of_proposal(&error))
+    }
+}

@@ -1,0 +1,174 @@
+//! Backs up the volumes of a job in one freeze, and removes the backups that have expired.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use backup::{Repository, Saved, Source};
+use base::{Millis, Timestamp};
+use runtime::VolumeWriters;
+use types::volume_policy::{BACKUP, BACKUP_BEFORE};
+use types::{BackupKeep, PruneResult, RepositoryId};
+
+use super::repository::{Access, open_for, policy};
+use super::{Member, Results, Work};
+use crate::link::OnDuty;
+use crate::lock;
+
+/// A large backup is read back in full this often. Old backups expire only then.
+const READ_BACK_PERIOD: Millis = Millis::from_secs(7 * 86_400);
+
+/// A member whose directory and repository are in order.
+struct Ready<'a> {
+    member: &'a Member,
+    repository: Repository,
+    target: String,
+    created: Timestamp,
+}
+
+impl Work {
+    pub(super) async fn back_up(self: &Arc<Self>) -> io::Result<Results> {
+        let mut done = Vec::new();
+        for member in &self.members {
+            let command = policy(&member.order.volume)?.before;
+            let Some(command) = command.filter(|command| !done.contains(command)) else { continue };
+            let ran = member.duty.run_before(command.clone()).await;
+            ran.map_err(|error| io::Error::other(format!("{BACKUP_BEFORE}: {error}")))?;
+            done.push(command);
+        }
+        self.blocking(|work| Ok(work.save_all())).await
+    }
+
+    fn save_all(&self) -> Results {
+        let prepared: Vec<io::Result<Ready<'_>>> =
+            self.members.iter().map(|member| self.prepare(member)).collect();
+        let ready: Vec<&Ready<'_>> = prepared.iter().flatten().collect();
+        let saved = self.save(&ready).unwrap_or_else(|error| {
+            ready.iter().map(|_| Err(io::Error::other(error.to_string()))).collect()
+        });
+        // A moment can be restored only while every member keeps it, so old backups go only when
+        // all members have a new one that was read back.
+        let read_back = saved.iter().flatten().filter(|one| one.is_read_back).count();
+        let policies = self.members.iter().filter_map(|member| member.order.volume.policy().backup);
+        let keep = policies.fold(BackupKeep::default(), |all, policy| all.union(policy.keep));
+        let keep = (read_back == self.members.len()).then_some(keep);
+        let mut saved = saved.into_iter();
+        let conclude = |ready: io::Result<Ready<'_>>| {
+            let ready = ready?;
+            ready.conclude(&saved.next().ok_or(io::ErrorKind::UnexpectedEof)??, keep)
+        };
+        prepared.into_iter().map(conclude).collect()
+    }
+
+    fn prepare<'a>(&self, member: &'a Member) -> io::Result<Ready<'a>> {
+        let name = member.name();
+        let target = policy(&member.order.volume)?.target;
+        let absent = || io::Error::other(format!("no task has made volume {name} yet"));
+        let created = Timestamp(member.duty.own_folder()?.ok_or_else(absent)?.created_at_ms);
+        member.duty.mark()?;
+        if self.job.is_scheduled && member.order.volume.backups.is_other_data(created) {
+            // The managers pause the schedule when they see this.
+            lock(&member.findings).data_created = Some(created);
+            return Err(io::Error::other("the volume was created again since its last backup"));
+        }
+        if Path::new(&target).starts_with(member.duty.node.runtime.volumes_dir().join(name)) {
+            return Err(io::Error::other(format!("{BACKUP}: name a folder outside the volume")));
+        }
+        let repository = open_for(&member.order, Access::Write, self.job.accepts_repository)?;
+        Ok(Ready { member, repository, target, created })
+    }
+
+    fn save(&self, ready: &[&Ready<'_>]) -> io::Result<Vec<io::Result<Saved>>> {
+        let duty = &self.first().duty;
+        let mut each: Vec<VolumeWriters> =
+            ready.iter().map(|one| duty.node.runtime.volume_writers(one.member.name())).collect();
+        each.iter().try_for_each(VolumeWriters::check_shims)?;
+        let mut writers = VolumeWriters::together(each.iter_mut().collect());
+        let reads_all = ready.iter().any(|one| one.is_read_back_due());
+        let sources: Vec<Source<'_>> =
+            ready.iter().map(|one| one.source(&self.members, reads_all)).collect();
+        let proceed = || {
+            // What was read from a disk that has gone is not the volume.
+            let failure =
+                ready.iter().find_map(|one| one.member.duty.slot.status().failure.clone());
+            failure.map_or_else(|| self.check(), |why| Err(io::Error::other(why)))
+        };
+        backup::save(&sources, &self.scratch.0, &mut OnDuty(duty, &mut writers), &proceed)
+    }
+}
+
+impl Ready<'_> {
+    fn is_read_back_due(&self) -> bool {
+        let state = &self.member.order.volume.backups;
+        let now = ports::Clock::now(&clock::SystemClock);
+        let is_recent = |read: Timestamp| read <= now && now < read + READ_BACK_PERIOD;
+        !state.read_back.is_some_and(is_recent)
+            || state.repository_at(&self.target) != self.repository.id()
+    }
+
+    fn source(&self, members: &[Member], reads_all: bool) -> Source<'_> {
+        let volume = &self.member.order.volume;
+        let state = &volume.backups;
+        let others = members.iter().map(Member::name).filter(|name| *name != volume.name);
+        Source {
+            repository: &self.repository,
+            volume: &volume.name,
+            directory: self.member.duty.node.runtime.volume_path(&volume.name),
+            group: others.map(str::to_owned).collect(),
+            is_after_empty_start: state.empty_start.is_some() || state.is_other_data(self.created),
+            reads_all,
+        }
+    }
+
+    fn conclude(&self, saved: &Saved, keep: Option<BackupKeep>) -> io::Result<String> {
+        let Self { member, repository, target, .. } = self;
+        // If two volumes created the repository at the same time, the later ID is the one that
+        // stays. If the share was unmounted meanwhile, there is none.
+        let gone = || io::Error::other(format!("{target} lost its repository during the backup"));
+        let id = repository.read_id()?.ok_or_else(gone)?;
+        let warning = (!saved.damaged.is_empty()).then(|| {
+            let names = backup::some_of(&saved.damaged);
+            format!("older backups may depend on damaged or missing files in {target}: {names}")
+        });
+        let is_due = member.order.volume.backups.prune_due.is_some() || warning.is_some();
+        let prune = match keep.map_or(Ok(0), |keep| repository.expire(member.name(), keep, saved)) {
+            Ok(0) if !is_due => None,
+            Ok(_) => Some(member.prune(repository)),
+            Err(error) => Some(Err(error)),
+        };
+        let mut message = format!("backup {} is in {target}", saved.snapshot);
+        if let Some(Err(error)) = &prune {
+            message += &format!("; old backups are not pruned: {error}");
+        }
+        message.extend(warning.iter().map(|warning| format!("; {warning}")));
+        let mut findings = lock(&member.findings);
+        findings.repository = Some(RepositoryId::new(target, &id));
+        findings.data_created = Some(self.created);
+        findings.backup_time = Some(Timestamp(saved.snapshot.time_ms));
+        findings.is_read_back = saved.is_read_back;
+        findings.prune = prune.as_ref().map(prune_result);
+        findings.warning = warning;
+        Ok(message)
+    }
+}
+
+impl Member {
+    fn prune(&self, repository: &Repository) -> io::Result<()> {
+        repository.prune(&|| self.duty.check())
+    }
+
+    pub(super) fn prune_again(&self) -> io::Result<String> {
+        let opened = open_for(&self.order, Access::Read, false);
+        let pruned = opened.and_then(|repository| self.prune(&repository));
+        lock(&self.findings).prune = Some(prune_result(&pruned));
+        pruned.map(|()| "old backups are pruned".to_owned())
+    }
+}
+
+fn prune_result(pruned: &io::Result<()>) -> PruneResult {
+    match pruned {
+        Ok(()) => PruneResult::Done,
+        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => PruneResult::Busy,
+        Err(error) => PruneResult::Failed(error.to_string()),
+    }
+}

@@ -1,0 +1,194 @@
+//! Puts fetched backups or a retained volume in the place of a volume's data, which is retained.
+//!
+//! All volumes of a job are replaced, or none. Before the first rename the fetched data moves to a
+//! directory that outlives the daemon, so that the next daemon can finish the job after a crash
+//! without reaching the repository.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use base::Timestamp;
+use runtime::{Volume, VolumeMark};
+use types::VolumePhase;
+
+use super::restore::Fetched;
+use super::{Member, Results, Work};
+use crate::lock;
+
+/// A member that has its new data, and the name under which the old data is retained.
+type Replaced<'a> = (&'a Member, Option<String>);
+
+impl Work {
+    /// Finishes a replacement that an earlier daemon has begun; `None` if there was none.
+    pub(super) fn resume_replacing(&self) -> io::Result<Option<Results>> {
+        let is_stopped = self.members.iter().all(|member| member.present_mark().is_some());
+        if !is_stopped || !self.pending_dir().exists() && !self.is_replaced(self.first()) {
+            return Ok(None);
+        }
+        let fetched = |member: &Member| {
+            let is_pending = self.pending_dir().join(member.order.volume.id.to_string()).exists();
+            let source = "its backup".to_owned();
+            (is_pending || self.is_replaced(member))
+                .then(|| Fetched { source, notes: String::new() })
+        };
+        self.swap_all(&self.members.iter().map(fetched).collect::<Vec<_>>()).map(Some)
+    }
+
+    pub(super) fn replace_all(&self, fetched: &[Option<Fetched>]) -> io::Result<Results> {
+        let commit = || {
+            let pending = self.pending_dir();
+            let parent = self.pending_root();
+            safefs::remove(&parent)?;
+            fs::create_dir_all(&parent)?;
+            fs::rename(&self.scratch.0, &pending)?;
+            pending.ancestors().take(4).try_for_each(|dir| File::open(dir)?.sync_all())
+        };
+        commit().inspect_err(|_| self.undo(&[]))?;
+        self.swap_all(fetched)
+    }
+
+    fn swap_all(&self, fetched: &[Option<Fetched>]) -> io::Result<Results> {
+        let mut replaced = Vec::new();
+        let mut swap = |member, fetched: &Option<Fetched>| -> io::Result<String> {
+            let name = Member::name(member);
+            let Some(Fetched { source, notes }) = fetched else {
+                let first = self.first().name();
+                member.note_created()?;
+                return Ok(format!(
+                    "{name} keeps its data: it was not backed up with {first} then"
+                ));
+            };
+            let staged = self.pending_dir().join(member.order.volume.id.to_string());
+            let kept = self.swap(member, &staged, source)?;
+            let message = describe(name, source, kept.as_deref()) + notes;
+            replaced.push((member, kept));
+            Ok(message)
+        };
+        let messages = self.members.iter().zip(fetched).map(|(member, one)| swap(member, one));
+        let messages: io::Result<Vec<String>> = messages.collect();
+        // A stopping daemon leaves the rest to the next one.
+        if messages.is_err() && self.first().duty.slot.orders.has_changed().is_err() {
+            return messages.map(|_| Vec::new());
+        }
+        if messages.is_err() {
+            self.undo(&replaced);
+        }
+        let _ = safefs::remove(&self.pending_root());
+        Ok(messages?.into_iter().map(Ok).collect())
+    }
+
+    pub(super) fn use_retained(&self, kept: &str) -> io::Result<String> {
+        let member = self.first();
+        let node = &member.duty.node;
+        if !self.is_replaced(member) {
+            if node.local(kept)?.is_none_or(|one| one.kept.is_none() || !one.options.is_empty()) {
+                return Err(io::Error::other(format!("{kept} is no kept data on this node")));
+            }
+            node.runtime.check_volume_idle(kept)?;
+        }
+        let before = self.swap(member, &node.runtime.volumes_dir().join(kept), kept)?;
+        Ok(describe(member.name(), kept, before.as_deref()))
+    }
+
+    /// Replaces the member's data unless this job has done so already.
+    fn swap(&self, member: &Member, staged: &Path, source: &str) -> io::Result<Option<String>> {
+        let duty = &member.duty;
+        let _folder = lock(&duty.slot.folder);
+        let mut kept = None;
+        if !self.is_replaced(member) {
+            duty.check()?;
+            let mark = member.present_mark().ok_or(io::ErrorKind::Interrupted)?;
+            let mut volume = duty.own_folder()?.unwrap_or_else(|| {
+                let mut volume = new_volume(member.name());
+                volume.labels.clone_from(&member.order.volume.labels);
+                volume
+            });
+            volume.mark = Some(VolumeMark { job: Some(self.job.number), ..mark });
+            let reason = format!("was replaced by {source}");
+            kept = duty.node.runtime.replace_volume(staged, volume, &reason)?;
+        }
+        member.note_created().map(|()| kept)
+    }
+
+    /// After a failure, brings back the data of the members that were already replaced. A member
+    /// whose data was lost is left without a directory, so that no task starts on the wrong one.
+    pub(super) fn undo(&self, replaced: &[Replaced<'_>]) {
+        for member in self.members.iter().filter(|member| member.present_mark().is_some()) {
+            let runtime = &member.duty.node.runtime;
+            let kept = replaced.iter().find(|(one, _)| one.name() == member.name());
+            let reason = "was put aside by a restore that failed";
+            let _folder = lock(&member.duty.slot.folder);
+            let undone = match kept.and_then(|(_, kept)| kept.as_ref()) {
+                _ if member.is_rescued() => runtime.keep_volume(member.name(), reason),
+                Some(kept) => member.duty.own_folder().and_then(|volume| {
+                    let mut volume = volume.ok_or(io::ErrorKind::NotFound)?;
+                    volume.mark = member.present_mark();
+                    runtime.replace_volume(&runtime.volumes_dir().join(kept), volume, reason)
+                }),
+                None => continue,
+            };
+            if let Err(error) = undone {
+                tracing::error!(volume = member.name(), %error, "cannot undo a failed restore");
+            }
+        }
+    }
+
+    fn is_replaced(&self, member: &Member) -> bool {
+        let local = member.duty.node.local(member.name()).ok().flatten();
+        let mark =
+            member.present_mark().map(|mark| VolumeMark { job: Some(self.job.number), ..mark });
+        mark.is_some() && local.and_then(|local| local.mark) == mark
+    }
+
+    fn pending_root(&self) -> PathBuf {
+        let first = self.first();
+        first
+            .duty
+            .node
+            .runtime
+            .volumes_dir()
+            .join(".restores")
+            .join(first.order.volume.id.to_string())
+    }
+
+    fn pending_dir(&self) -> PathBuf {
+        self.pending_root().join(self.job.number.to_string())
+    }
+}
+
+impl Member {
+    /// By the present order, since the data may have gone missing during the job.
+    pub(super) fn is_rescued(&self) -> bool {
+        let order = self.duty.slot.orders.borrow();
+        order.as_ref().and_then(|order| order.volume.job.as_ref()).is_some_and(|job| job.is_rescue)
+    }
+
+    /// The mark for new data; `None` unless the managers have stopped the volume's tasks for the
+    /// job. A rescue has raised the generation since the job began.
+    fn present_mark(&self) -> Option<VolumeMark> {
+        let order = self.duty.slot.orders.borrow();
+        let volume = &order.as_ref()?.volume;
+        let is_stopped = volume.phase == VolumePhase::Replacing
+            && super::has_same_job(volume, &self.order.volume);
+        is_stopped.then(|| VolumeMark { generation: volume.generation, ..self.duty.own_mark() })
+    }
+
+    fn note_created(&self) -> io::Result<()> {
+        let created = self.duty.own_folder()?.map(|volume| Timestamp(volume.created_at_ms));
+        lock(&self.findings).data_created = created;
+        Ok(())
+    }
+}
+
+fn describe(name: &str, source: &str, kept: Option<&str>) -> String {
+    let rest = kept.map(|kept| format!("; the data before is kept as {kept}"));
+    format!("{name} has the data of {source}{}", rest.unwrap_or_default())
+}
+
+pub(super) fn new_volume(name: &str) -> Volume {
+    let mut volume = Volume::default();
+    name.clone_into(&mut volume.name);
+    volume.created_at_ms = ports::Clock::now(&clock::SystemClock).0;
+    volume
+}

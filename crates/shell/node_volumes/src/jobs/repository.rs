@@ -1,0 +1,101 @@
+//! Opens a volume's repository, and refuses any other than the one in the volume's record.
+//!
+//! A share that is not mounted looks like an empty directory. Creating a repository there would
+//! put the backups on the disk that they are meant to protect.
+
+use std::io;
+use std::time::Duration;
+
+use backup::{Bucket, BucketAccess, Repository, Snapshots, Target};
+use ports::volumes::{BackupKeys, VolumeOrder};
+use types::volume_policy::{BACKUP, BACKUP_SECRET, BackupPolicy};
+use types::{ErrorCode, Fault, Volume};
+
+use crate::blocking;
+
+/// A share that does not respond would block the request for ever.
+const LIST_LIMIT: Duration = Duration::from_secs(300);
+
+pub async fn list_backups(volume: Volume, keys: Option<BackupKeys>) -> Result<Snapshots, Fault> {
+    let listed = blocking(move || match open(&volume, keys.as_ref(), Access::Read, false) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Snapshots::default()),
+        opened => opened?.snapshots(&volume.name),
+    });
+    let late = |_| Err(io::Error::other("the backup target does not respond"));
+    let listed = tokio::time::timeout(LIST_LIMIT, listed).await.unwrap_or_else(late);
+    listed.map_err(|error| Fault::new(ErrorCode::FailedPrecondition, error.to_string()))
+}
+
+/// A directory, or `s3://BUCKET/PREFIX` with the content of its secret. Needs a tokio runtime.
+pub fn open_target(target: &str, secret: Option<&str>) -> io::Result<Target> {
+    let Some(place) = target.strip_prefix("s3://") else {
+        return Ok(Target::Folder(target.into()));
+    };
+    let absent = || io::Error::other(format!("{BACKUP_SECRET}: there is no such secret"));
+    let access = BucketAccess::parse(secret.ok_or_else(absent)?)?;
+    let client = runtime::http_client(&access.endpoint).map_err(io::Error::other)?;
+    Ok(Target::S3(Box::new(Bucket::new(place, access, client, tokio::runtime::Handle::current())?)))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    Read,
+    /// Creates the repository if the volume has none yet.
+    Write,
+}
+
+pub(super) fn policy(volume: &Volume) -> io::Result<BackupPolicy> {
+    let absent = || io::Error::other(format!("volume {} has no label {BACKUP}", volume.name));
+    volume.policy().backup.ok_or_else(absent)
+}
+
+pub(super) fn open_for(
+    order: &VolumeOrder,
+    access: Access,
+    accepts_any: bool,
+) -> io::Result<Repository> {
+    open(&order.volume, order.backup_keys.as_ref(), access, accepts_any)
+}
+
+/// Fails with `NotFound` only if there is no repository and none is expected.
+fn open(
+    volume: &Volume,
+    keys: Option<&BackupKeys>,
+    access: Access,
+    accepts_any: bool,
+) -> io::Result<Repository> {
+    let place = policy(volume)?.target;
+    let keys = keys.ok_or_else(|| io::Error::other("no manager has sent the password yet"))?;
+    let target = open_target(&place, keys.target_secret.as_ref().map(|secret| &*secret.0))?;
+    let password = &keys.password.0;
+    let Some(expected) = volume.backups.repository_at(&place).filter(|_| !accepts_any) else {
+        return match access {
+            Access::Read => Repository::open(target, password),
+            Access::Write => Repository::open_or_create(target, password),
+        };
+    };
+    let refuse = |problem: &str| {
+        let check = match place.starts_with('/') {
+            true => "mount the share on this node",
+            false => "check the bucket and the server",
+        };
+        let name = &volume.name;
+        Err(io::Error::other(format!(
+            "{place} {problem}: {check}, or add --new-repository to `shoal volume backup {name}` \
+             or `restore` to use it as it is"
+        )))
+    };
+    let repository = match Repository::open(target, password) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return refuse("has no repository, although earlier backups went there");
+        }
+        opened => opened?,
+    };
+    match repository.id() {
+        Some(id) if !expected.is_empty() && id != expected => {
+            refuse("has another repository than the one that earlier backups went to")
+        }
+        None if access == Access::Write => refuse("has a damaged file `config`"),
+        _ => Ok(repository),
+    }
+}

@@ -1,0 +1,154 @@
+//! Backups that can be left unattended: groups, verification, missing shares and lost nodes.
+
+use std::fs;
+use std::path::PathBuf;
+
+use integration::{
+    Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, joined, wait_until,
+};
+
+use crate::shared_images::run;
+
+/// Notes outside the volumes what each task finds, and then counts in both, `data` first.
+const COUNTER: &str = "n=$(tail -n 1 /log/n); echo ${n:-empty} >>/said/starts; trap exit TERM; \
+    while n=$((n+1)); echo $n >>/data/n; echo $n >>/log/n; do sleep 0.01; done";
+
+fn refused(host: &Host, line: &str, words: &str) {
+    let error = host.shoal(&line.split(' ').collect::<Vec<_>>()).unwrap().failure().unwrap();
+    assert!(error.contains(words), "{line}: {error}");
+}
+
+fn directory(host: &Host, volume: &str) -> PathBuf {
+    host.data_dir().join("volumes").join(volume).join("_data")
+}
+
+fn count(host: &Host, volume: &str) -> usize {
+    fs::read_to_string(directory(host, volume).join("n")).map_or(0, |text| text.lines().count())
+}
+
+/// Waits for so many starts of the task, and returns what each found.
+fn starts(lab: &Lab, wanted: usize) -> Vec<String> {
+    let read = || fs::read_to_string(lab.folder().join("said/starts")).unwrap_or_default();
+    wait_until("the task's start", LONG, || Ok(read().lines().count() >= wanted)).unwrap();
+    read().lines().map(str::to_owned).collect()
+}
+
+fn wait_for_status(manager: &Host, words: &str) {
+    wait_until(words, LONG, || {
+        let said = manager.volume_column("data", "Status")?.concat();
+        anyhow::ensure!(said.contains(words), "{said}");
+        Ok(true)
+    })
+    .unwrap();
+}
+
+/// Starts `app` on the worker of a new cluster, with the volumes `data` and `log`.
+fn start(labels_of_data: &[&str]) -> Lab {
+    let lab = joined(1, 1).unwrap();
+    let manager = lab.host(1);
+    // A check command gets no mounts of the host, so the image needs a shell of its own.
+    let shell = "for file in /bin/sh $(ldd /bin/sh | grep -o '/[^ ]*'); do \
+                 install -D $file $0/machine/usr${file#/usr}; done";
+    manager.inside("sh", &["-c", shell, lab.folder().to_str().unwrap()]).unwrap().ok().unwrap();
+    import_machine(&lab).unwrap();
+    fs::create_dir(lab.folder().join("said")).unwrap();
+    let target = format!("shoal.backup={}/share", lab.folder().display());
+    let mount = |name: &str, labels: &[&str]| {
+        let head = format!("--mount=source={name},target=/{name}");
+        [&[&*head, &target, "shoal.backup-schedule=0 0 29 2 *"], labels]
+            .concat()
+            .join(",volume-label=")
+    };
+    let said = format!("--mount=type=bind,source={}/said,target=/said", lab.folder().display());
+    let mounts = [&mount("data", labels_of_data), &mount("log", &[]), &said, MACHINE_MOUNT];
+    let head = ["service", "create", "-d", "--name=app", "--no-resolve-image", "--env=WORD=sound"];
+    run(manager, "node update --availability pause h1");
+    let rest = [MACHINE_IMAGE, "/bin/sh", "-c", COUNTER];
+    manager.shoal(&[&head[..], &mounts, &rest].concat()).unwrap().ok().unwrap();
+    wait_until("the first writes", LONG, || Ok(count(lab.host(2), "log") > 0)).unwrap();
+    run(manager, "node update --availability active h1");
+    wait_until("the first backup", LONG, || {
+        Ok(manager.shoal(&["volume", "backup", "data"])?.ok()?.lines().count() == 2)
+    })
+    .unwrap();
+    lab
+}
+
+#[test]
+fn a_group_is_backed_up_and_restored_at_one_moment_and_only_in_its_own_repository() {
+    let lab = start(&[]);
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    for name in ["data", "log"] {
+        run(manager, &format!("volume restore {name} --as old-{name}"));
+    }
+    let saved = count(worker, "old-log");
+    assert!((saved..=saved + 1).contains(&count(worker, "old-data")));
+
+    let [share, away] = ["share", "away"].map(|name| lab.folder().join(name));
+    fs::rename(&share, &away).unwrap();
+    for command in ["backup", "backups", "restore"] {
+        refused(manager, &format!("volume {command} data"), "mount the share");
+    }
+    assert!(!share.exists());
+    run(manager, "volume backup --new-repository data");
+    fs::rename(&share, lab.folder().join("second")).unwrap();
+    fs::rename(&away, &share).unwrap();
+    refused(manager, "volume backup data", "another repository");
+    refused(manager, "volume restore data --new-repository --at 48h", "the oldest backup is");
+    assert_eq!(starts(&lab, 1), ["empty"], "a restore that fails stops no task");
+
+    let said = run(manager, "volume restore log --new-repository");
+    assert!(said.contains("B); the data before is kept") && said.lines().count() == 2, "{said}");
+    assert_eq!(starts(&lab, 2)[1], saved.to_string());
+
+    // One disk is lost: the other volume goes back to the same moment, in one command.
+    fs::rename(worker.data_dir().join("volumes/data"), lab.folder().join("gone")).unwrap();
+    wait_for_status(manager, "its data is missing");
+    run(manager, "volume restore data");
+    assert_eq!(starts(&lab, 3)[2], saved.to_string());
+    assert!(count(worker, "data") >= saved);
+}
+
+#[test]
+fn a_check_command_sees_the_restored_group_and_cannot_touch_the_live_data() {
+    let check = "shoal.backup-verify-command=test -s /log/n && test ! -e /said/starts \
+                 && : >/data/touched && read word </data/word && echo found $word \
+                 && test $word = $WORD";
+    let lab = start(&[check]);
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    let back_up = |word: &str| {
+        fs::write(directory(worker, "data").join("word"), format!("{word}\n")).unwrap();
+        run(manager, "volume backup data");
+    };
+    back_up("rotten");
+    refused(manager, "volume verify data", "exit code 1: found rotten");
+    assert_eq!(manager.volume_column("data", "Verified").unwrap(), ["never"]);
+    back_up("sound");
+    wait_for_status(manager, "not verified");
+    assert!(run(manager, "volume verify data").contains("passed its check"));
+    assert!(run(manager, "volume ls --cluster").contains(" ago, verified "));
+    assert!(!directory(worker, "data").join("touched").exists());
+    assert_eq!(fs::read_dir(worker.data_dir().join("volumes/.scratch")).unwrap().count(), 0);
+
+    let newest = run(manager, "volume backups data -q").lines().last().unwrap().to_owned();
+    for file in fs::read_dir(lab.folder().join("share/snapshots")).unwrap().flatten() {
+        if file.file_name().to_string_lossy().starts_with(&newest) {
+            fs::write(file.path(), "").unwrap();
+        }
+    }
+    refused(manager, "volume verify data", "is missing or damaged");
+    assert_eq!(starts(&lab, 1).len(), 1);
+}
+
+#[test]
+fn one_command_restores_the_volumes_of_a_node_that_is_down() {
+    let lab = start(&[]);
+    let [manager, worker] = [1, 2].map(|number| lab.host(number));
+    worker.pull_plug().unwrap();
+    wait_for_status(manager, "h2 is down");
+    assert_eq!(run(manager, "volume backups data -q").lines().count(), 1);
+    assert!(run(manager, "volume restore log --as look").contains("it is on h1"));
+    run(manager, "volume restore data");
+    assert_eq!(starts(&lab, 2), ["empty".to_owned(), count(manager, "look").to_string()]);
+    run(manager, "volume backup data");
+}
