@@ -19,6 +19,7 @@ pub mod plug;
 pub mod pull;
 pub mod raft;
 pub mod reach;
+pub mod restore;
 pub mod run;
 pub mod scheduler;
 pub mod takeover;
