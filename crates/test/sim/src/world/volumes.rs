@@ -3,6 +3,9 @@
 //! Owns: faults that aim at home, holder and leader, and the lines between keepers.
 //! Does not know: what a keeper does. Invariant: every write of every container is checked.
 
+mod operator;
+
+use ports::volumes::Directory;
 use types::{Mount, VolumeOptions, VolumePhase};
 
 use super::*;
@@ -23,22 +26,32 @@ impl World {
             self.use_default_timing().await;
         }
         self.create_database().await;
+        if self.plan.seed % 4 == 2 {
+            let outdated = self.hosts.iter().skip(self.plan.seed as usize / 4 % 2).step_by(2);
+            outdated.for_each(|host| self.disks.set_outdated(host.node));
+        }
         let (mut lines, end) =
             (Lines::default(), Millis(self.clock.monotonic().0 + self.plan.chaos.0));
         while self.clock.monotonic() < end {
             let steps = self.random.below(250);
             self.pass(&mut lines, steps).await?;
-            self.strike(&mut lines);
+            match self.random.below(5) {
+                0 => self.operate()?,
+                1 | 2 if self.has_backups_only() => self.recover(),
+                _ => self.strike(&mut lines),
+            }
         }
         let end = Millis(self.clock.monotonic().0 + CALM_MAX.0);
         // Rounds go on in a calm cluster, and must leave nothing in the log.
         while self.clock.monotonic() < end {
+            self.scale(1);
             let before = self.group.committed().index();
             self.pass(&mut lines, 300).await?;
             let view = self.group.committed();
             state::verify(&view)?;
-            let is_safe =
-                view.volumes().all(|one| one.holder_is_whole && one.phase == VolumePhase::Open);
+            let is_safe = view.volumes().all(|one| {
+                one.holder_is_whole == one.policy().is_copied && one.phase == VolumePhase::Open
+            });
             if is_safe && view.index() == before && self.seen().0.len() == 1 {
                 return Ok(());
             }
@@ -46,9 +59,19 @@ impl World {
         Err("the database does not come to run with whole copies and a quiet log".into())
     }
 
+    /// Such a database has no standby, so its operator recovers it by hand.
+    fn has_backups_only(&self) -> bool {
+        self.plan.seed % 4 == 3
+    }
+
     pub(super) async fn create_database(&mut self) {
-        let labels = [("shoal.copies", "1"), ("shoal.max-loss", "15s")]
-            .map(|(key, value)| (key.to_owned(), value.to_owned()));
+        // A small bound is reached before the lease expires, and the default is not.
+        let max_loss = ["15s", "6s", "30s", "15s", "9s"][self.plan.seed as usize % 5];
+        let labels = match self.has_backups_only() {
+            true => [("shoal.backup", "/backups"), ("shoal.backup-schedule", "* * * * *")],
+            false => [("shoal.copies", "1"), ("shoal.max-loss", max_loss)],
+        };
+        let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned()));
         let volume = Some(VolumeOptions { labels: labels.into(), ..VolumeOptions::default() });
         let mount = |number| Mount {
             source: format!("data{number}"),
@@ -75,17 +98,24 @@ impl World {
             if faults.flatten().any(|until| until <= now) {
                 self.heal_due(now);
             }
-            let writers: Vec<NodeId> = self
-                .hosts
-                .iter()
-                .filter(|one| !one.host.running().is_empty())
-                .map(|one| one.node)
-                .collect();
-            if writers.len() > 1 {
+            let running = self.hosts.iter().map(|one| (one.node, one.host.pause_times()));
+            let writers: Vec<_> = running.filter(|(_, tasks)| !tasks.is_empty()).collect();
+            if writers.len() > 1 && !self.has_backups_only() {
                 return Err(format!("two writers at {now:?}: {writers:?}"));
             }
             for volume in self.group.committed().volumes() {
-                writers.iter().try_for_each(|node| self.disks.write(*node, volume.id, STEP))?;
+                // Without a lease, a task that is cut off writes on to data that is retained later.
+                let counts = |node: NodeId| !self.has_backups_only() || volume.home == Some(node);
+                let counted: Vec<_> = writers.iter().filter(|(node, _)| counts(*node)).collect();
+                for (node, tasks) in counted {
+                    self.disks.write(*node, volume.id, STEP, tasks[0])?;
+                }
+            }
+            for host in 0..self.plan.hosts {
+                if self.hosts[host].agent.is_some() && self.disks.may_stop(self.hosts[host].node) {
+                    self.kill_daemon(host);
+                    self.hosts[host].down_until = Some(Millis(now.0 + self.random.below(40_000)));
+                }
             }
             self.step_keepers(lines, now)?;
         }
@@ -142,7 +172,7 @@ impl World {
         let (node, is_up) = (self.hosts[host].node, self.hosts[host].down_until.is_none());
         self.faults += 1;
         let is_cut = aims[0].is_some_and(|home| self.hosts[home].cut_until.is_some());
-        match if is_cut && self.random.below(2) == 0 { 8 } else { self.random.below(13) } {
+        match if is_cut && self.random.below(2) == 0 { 8 } else { self.random.below(17) } {
             fault @ 0..=1 if is_up => {
                 self.kill_daemon(host);
                 if fault == 0 {
@@ -167,19 +197,24 @@ impl World {
             10 if is_up => {
                 self.kill_daemon(host);
                 self.hosts[host].host.reboot();
-                self.disks.unmount(node, until);
+                let found = [Directory::Gone, Directory::Unmounted][self.random.below(2) as usize];
+                self.disks.break_disk(node, found, until);
                 self.start_daemon(host);
             }
+            11 => self.disks.break_disk(node, Directory::Failing, until),
+            12 if is_up => self.disks.begin_stop(node),
+            13..=14 if volume.phase == VolumePhase::Open && volume.target.is_none() => {
+                volume.holder.into_iter().for_each(|standby| self.disks.corrupt_copies(standby));
+                if self.random.below(2) == 0 {
+                    self.edit_volume(types::Volume { target: volume.holder, ..(*volume).clone() });
+                }
+            }
             _ => {
-                let moved =
-                    types::Volume { target: Some(self.hosts[any].node), ..(*volume).clone() };
-                let atoms = vec![ChangeSet::one(Author::Api, Change::SetVolume(Box::new(moved)))];
-                let (store, proposal) = (
-                    self.group.store(self.group.leader().unwrap_or(0)),
-                    Proposal::new(self.clock.now(), atoms),
-                );
-                // The checks go on meanwhile.
-                tokio::spawn(async move { store.propose(proposal).await });
+                let target = self.hosts[any].node;
+                if self.random.below(4) == 0 {
+                    self.disks.refuse_openings(target, until);
+                }
+                self.edit_volume(types::Volume { target: Some(target), ..(*volume).clone() });
             }
         }
     }

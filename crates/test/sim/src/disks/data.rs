@@ -1,0 +1,86 @@
+//! The model of a volume's data, and the invariants about what is lost.
+
+use std::collections::BTreeMap;
+
+use base::{Millis, Timestamp};
+use types::{Volume, VolumeId};
+
+/// The contents of a directory, a copy or a backup.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Data {
+    pub generation: u64,
+    /// The generation in which this data set started empty.
+    pub origin: u64,
+    /// For how long a task has written to it.
+    pub written: Millis,
+    pub is_corrupt: bool,
+}
+
+impl Data {
+    pub(super) fn empty(generation: u64) -> Self {
+        Self { generation, origin: generation, written: Millis::ZERO, is_corrupt: false }
+    }
+
+    /// `true` if nothing of value is lost when `other` goes and this stays. A later generation
+    /// counts, because the loss of a failover is checked when it happens.
+    pub(super) fn replaces(self, other: Self) -> bool {
+        !self.is_corrupt
+            && self.origin == other.origin
+            && (self.written >= other.written || self.generation > other.generation)
+    }
+}
+
+/// What really happened to each volume, which no node or manager knows.
+#[derive(Default)]
+pub(super) struct History {
+    /// The data of each generation that was opened, wherever it is by now.
+    written: BTreeMap<(VolumeId, u64), Millis>,
+    /// The last generation that a task wrote to.
+    in_use: BTreeMap<VolumeId, u64>,
+    /// The moment of the copies that each failover promoted, by the time of that failover.
+    promoted: BTreeMap<Timestamp, Timestamp>,
+}
+
+impl History {
+    pub(super) fn open(&mut self, id: VolumeId, data: Data) {
+        self.written.insert((id, data.generation), data.written);
+    }
+
+    /// Invariant: there are never two writers.
+    pub(super) fn write(&mut self, id: VolumeId, data: Data) -> Result<(), String> {
+        if self.written.range((id, data.generation + 1)..=(id, u64::MAX)).next().is_some() {
+            return Err(format!("generation {} is written after a later one", data.generation));
+        }
+        self.in_use.insert(id, data.generation);
+        self.open(id, data);
+        Ok(())
+    }
+
+    /// Invariant: the reported loss is never less than the real one, nor more than `max-loss`.
+    pub(super) fn check_loss(&self, volume: &Volume, opened: Data) -> Result<(), String> {
+        let last = self.in_use.get(&volume.id).map(|generation| (volume.id, *generation));
+        let before = match last.filter(|(_, generation)| *generation >= opened.generation) {
+            Some(key) => self.written[&key],
+            None => opened.written,
+        };
+        let lost = Millis(before.0.saturating_sub(opened.written.0));
+        let reported = volume.arrival.and_then(|arrival| arrival.loss).unwrap_or(Millis::ZERO);
+        match lost <= reported && reported <= volume.policy().max_loss {
+            true => Ok(()),
+            false => Err(format!("{lost:?} of writes are lost, and {reported:?} were reported")),
+        }
+    }
+
+    /// Invariant: the volumes of a task fail over to one moment.
+    pub(super) fn check_moment(
+        &mut self,
+        volume: &Volume,
+        moment: Timestamp,
+    ) -> Result<(), String> {
+        let Some(arrival) = volume.arrival else { return Ok(()) };
+        match *self.promoted.entry(arrival.at).or_insert(moment) {
+            first if first == moment => Ok(()),
+            first => Err(format!("one volume failed over to {first}, and another to {moment}")),
+        }
+    }
+}

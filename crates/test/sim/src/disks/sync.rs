@@ -1,0 +1,160 @@
+//! The requests from a primary to its standby, with or without a sync, and their answers.
+
+use base::{Millis, Timestamp};
+use ports::volumes::HolderAnswer;
+use types::last_copy::{self, Deletion};
+use types::{NodeId, ReplicaState, Volume, VolumeId, VolumePhase};
+
+use super::{Copy, Data, Disks, Node, SCRUB_PERIOD, SECOND};
+
+/// A request. The same message comes back as the answer.
+#[derive(Clone)]
+pub(crate) struct Message {
+    pub from: NodeId,
+    pub to: NodeId,
+    is_answer: bool,
+    /// By the primary's clock, and by the true one.
+    asked: Millis,
+    sent: Millis,
+    /// The volumes that were frozen together, and are committed together.
+    volumes: Vec<Item>,
+    is_verified: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Item {
+    id: VolumeId,
+    generation: u64,
+    sync: Option<(Data, ReplicaState)>,
+}
+
+impl Node {
+    /// The requests that are due, one for each consistency group.
+    pub(super) fn ask(&mut self, id: NodeId, now: Millis) -> Vec<Message> {
+        let orders = self.ends.orders.borrow().clone();
+        let is_served = |volume: &Volume| {
+            let directory = self.parts.get(&volume.id).and_then(|part| part.directory);
+            volume.home == Some(id)
+                && directory.is_some_and(|data| data.generation == volume.generation)
+        };
+        let mut left: Vec<_> = orders.iter().filter(|order| is_served(&order.volume)).collect();
+        let mut messages = Vec::new();
+        while let Some(first) = left.pop() {
+            let mut group = vec![&first.volume];
+            let together = left.extract_if(.., |other| {
+                !self.is_outdated
+                    && first.group.contains(&other.volume.id)
+                    && other.volume.holder == first.volume.holder
+            });
+            group.extend(together.map(|order| &order.volume));
+            messages.extend(self.ask_for(&group, now));
+        }
+        messages
+    }
+
+    fn ask_for(&mut self, group: &[&Volume], now: Millis) -> Option<Message> {
+        let own = self.own_time();
+        let standby = group[0].holder;
+        let state = |volume: &Volume| match (volume.phase, standby) {
+            (VolumePhase::Sealing, _) => ReplicaState::Sealed { version: volume.version },
+            (VolumePhase::CatchingUp | VolumePhase::Stopping, Some(holder)) => {
+                ReplicaState::CaughtUp { holder }
+            }
+            _ => ReplicaState::Open,
+        };
+        let mut is_asking = false;
+        let mut is_syncing = false;
+        for volume in group {
+            let memory = &mut self.parts.get_mut(&volume.id)?.memory;
+            memory.progress.take_if(|_| volume.phase == VolumePhase::Open);
+            memory.synced.take_if(|(to, _)| Some(*to) != standby);
+            is_asking |= memory.asked.0 + SECOND <= own.0;
+            is_syncing |= state(volume) != ReplicaState::Open
+                || memory.synced.is_none()
+                || memory.sent.0 + volume.policy().round_period().0 <= own.0
+                || self.stopping_since.is_some();
+        }
+        let to = standby.filter(|_| is_asking)?;
+        let mut volumes = Vec::new();
+        for volume in group {
+            let part = self.parts.get_mut(&volume.id)?;
+            part.memory.asked = own;
+            part.memory.sent = if is_syncing { own } else { part.memory.sent };
+            let sync = part.directory.filter(|_| is_syncing).map(|data| (data, state(volume)));
+            volumes.push(Item { id: volume.id, generation: volume.generation, sync });
+        }
+        let from = group[0].home?;
+        Some(Message {
+            from,
+            to,
+            is_answer: false,
+            asked: own,
+            sent: now,
+            volumes,
+            is_verified: false,
+        })
+    }
+
+    fn take_answer(&mut self, message: &Message) {
+        let Message { from: holder, asked, .. } = *message;
+        for &Item { id, generation, sync } in &message.volumes {
+            let is_current = |data: Data| data.generation == generation;
+            let part = self.parts.get_mut(&id).filter(|one| one.directory.is_some_and(is_current));
+            let Some(memory) = part.map(|part| &mut part.memory) else { continue };
+            if let Some((_, state)) = sync {
+                memory.progress = Some(state);
+                memory.synced = Some((holder, asked));
+                memory.is_verified = message.is_verified;
+            }
+            let synced = memory.synced.filter(|(to, _)| *to == holder).map(|(_, at)| at);
+            let answer = HolderAnswer { holder, generation, asked, synced };
+            self.ends.answers.send_modify(|answers| _ = answers.insert(id, answer));
+        }
+    }
+}
+
+impl Disks {
+    /// Returns the answer, if the message is a request that gets one.
+    pub(crate) fn deliver(&mut self, message: Message, now: Millis) -> Option<Message> {
+        let Message { from, to, .. } = message;
+        let node = self.nodes.get_mut(&to).filter(|node| node.fault.is_none())?;
+        if message.is_answer {
+            node.take_answer(&message);
+            return None;
+        }
+        let own = node.own_time();
+        let records = node.records();
+        for item in &message.volumes {
+            let volume = records.iter().find(|volume| volume.id == item.id)?;
+            let is_expected = (volume.home, volume.holder, volume.generation)
+                == (Some(from), Some(to), item.generation);
+            let part = node.parts.get_mut(&item.id).filter(|part| part.directory.is_none())?;
+            if !is_expected || !part.word(item.generation, own).give(own) {
+                return None;
+            }
+            part.memory.heard = Some(own);
+        }
+        for item in &message.volumes {
+            let Some((data, state)) = item.sync else { continue };
+            let part = node.parts.get_mut(&item.id)?;
+            // A sync sends only what changed on the primary, so it repairs only known damage.
+            let is_found = |at: &Millis| {
+                !node.is_outdated && (state != ReplicaState::Open || at.0 + SCRUB_PERIOD <= own.0)
+            };
+            let damaged_at = part.copy.and_then(|old| old.damaged_at).filter(|at| !is_found(at));
+            let copy = Copy {
+                data: Data { is_corrupt: data.is_corrupt || damaged_at.is_some(), ..data },
+                frozen: Millis(own.0.saturating_sub(now.0 - message.sent.0)),
+                moment: Timestamp(message.sent.0),
+                damaged_at,
+            };
+            let Some(old) = part.copy.replace(copy).map(|old| old.data) else { continue };
+            match last_copy::check(Deletion::Sync { is_same_volume: old.origin == data.origin }) {
+                Ok(_) => self.destroyed.push((item.id, old)),
+                Err(_) => part.retained.push(old),
+            }
+        }
+        let is_verified = !node.is_outdated;
+        Some(Message { from: to, to: from, is_answer: true, is_verified, ..message })
+    }
+}
