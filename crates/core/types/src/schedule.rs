@@ -55,9 +55,10 @@ impl Schedule {
             by_weekday: !weekday.starts_with(['*', '?']),
             zone,
         };
-        match schedule.next_after(Timestamp::ZERO) {
-            Some(_) => Ok(schedule),
-            None => Err(format!("`{text}` never comes: there is no such day")),
+        let days = Date::constant(1970, 1, 1).series(jiff::Span::new().days(1));
+        match days.take(DAYS_AHEAD_MAX as usize).any(|date| schedule.has_day(date)) {
+            true => Ok(schedule),
+            false => Err(format!("`{text}` never comes: there is no such day")),
         }
     }
 
@@ -66,10 +67,19 @@ impl Schedule {
     #[must_use]
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
         let begin = jiff::Timestamp::from_millisecond(i64::try_from(after.0).ok()?).ok()?;
-        let mut date = self.zone.to_datetime(begin).date();
+        let local = self.zone.to_datetime(begin);
+        let mut date = local.date();
+        // Away from a change of the clocks, times come in order, and the first one will do.
+        if self.has_day(date) && self.is_steady_around(begin) {
+            let mut later = self.times_of(date, (local.hour(), local.minute()));
+            if let Some(at) = later.find(|at| *at > after) {
+                return Some(at);
+            }
+            date = date.tomorrow().ok()?;
+        }
         for _ in 0..DAYS_AHEAD_MAX {
             if self.has_day(date)
-                && let Some(at) = self.times_of(date).filter(|at| *at > after).min()
+                && let Some(at) = self.times_of(date, (0, 0)).filter(|at| *at > after).min()
             {
                 return Some(at);
             }
@@ -87,7 +97,16 @@ impl Schedule {
             && if self.by_day && self.by_weekday { day || weekday } else { day && weekday }
     }
 
-    fn times_of(&self, date: Date) -> impl Iterator<Item = Timestamp> {
+    fn is_steady_around(&self, time: jiff::Timestamp) -> bool {
+        let margin = jiff::SignedDuration::from_hours(72);
+        let (Ok(from), Ok(to)) = (time.checked_sub(margin), time.checked_add(margin)) else {
+            return false;
+        };
+        self.zone.following(from).next().is_none_or(|change| change.timestamp() > to)
+    }
+
+    /// The times of a day, beginning at that hour and minute.
+    fn times_of(&self, date: Date, from: (i8, i8)) -> impl Iterator<Item = Timestamp> {
         let numbers = |set: u64| (0..60_i8).filter(move |number| set >> number & 1 == 1);
         let every_hour = self.hours == (1 << 24) - 1;
         let at = move |(hour, minute): (i8, i8)| {
@@ -97,7 +116,9 @@ impl Schedule {
             [first, second].into_iter().flatten().map(jiff::Timestamp::as_millisecond)
         };
         numbers(self.hours)
+            .filter(move |hour| *hour >= from.0)
             .flat_map(move |hour| numbers(self.minutes).map(move |minute| (hour, minute)))
+            .filter(move |time| *time >= from)
             .flat_map(at)
             .filter_map(|millis| u64::try_from(millis).ok().map(Timestamp))
     }

@@ -170,9 +170,10 @@ fn loss(input: Input<'_>, volume: &Volume, holder: NodeId, copy: &ReplicaReport)
             .min(Millis(input.since(input.facts.leads_since).0.saturating_sub(CONFIRMATION_MAX.0))),
         enforced: is_enforced.then(|| volume.policy().max_loss),
     };
-    // Once the tasks have stopped, the copy cannot lack more than its age.
+    // Once the primary has reported its tasks as stopped, the copy cannot lack more than its age.
+    let has_stopped = !is_home_lost(input, volume) && is_fenced(input, volume);
     let by_age = Millis(outage.copy_age.0.saturating_add(BEAT_PERIOD_MAX.0));
-    Some(if can_take_over(input, volume) { outage.loss().min(by_age) } else { outage.loss() })
+    Some(if has_stopped { outage.loss().min(by_age) } else { outage.loss() })
 }
 
 /// In words: why the group does not fail over unasked.

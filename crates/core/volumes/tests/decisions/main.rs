@@ -147,7 +147,8 @@ fn a_failover_waits_for_the_leases_of_this_leader_and_the_last_one() {
 fn the_whole_age_counts_as_lost_when_the_holder_has_forgotten_the_homes_last_sign() {
     let mut scene = Scene::stranded(60_000, 4_000);
     scene.report("c").volumes.replicas[0].home_silence = None;
-    assert_eq!(scene.settle().arrival.unwrap().loss, Some(Millis(5_000)));
+    // The primary may have been answered just now, and then has a whole lease left.
+    assert_eq!(scene.settle().arrival.unwrap().loss, Some(Millis(19_750)));
 }
 
 #[test]

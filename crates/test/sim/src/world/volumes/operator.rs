@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use ports::{Proposal, Store as _};
-use state::{Author, Change, ChangeSet};
+use ports::Store as _;
+use state::{Author, Change, ChangeSet, Proposal};
 use types::{ServiceMode, ServiceSpec, Volume, VolumeAction, VolumeJob, VolumePhase};
 
 use super::World;
