@@ -45,6 +45,9 @@ enum Chore {
     Test(programs::Options),
     /// Puts known faults into the deciders, one at a time, and counts which ones the tests find.
     Mutants {
+        /// Takes out the fixes for lost volume data, and runs the simulation of volumes
+        #[arg(long)]
+        volumes: bool,
         /// Only those whose file or line has this in it.
         only: Option<String>,
     },
@@ -76,7 +79,9 @@ fn run(chore: &Chore) -> Result<()> {
         Chore::Codegen { check } => codegen::run(&root, Mode::of(*check)),
         Chore::Docs { check } => docs::run(&root, Mode::of(*check)),
         Chore::Test(options) => programs::run(&root, options),
-        Chore::Mutants { only } => mutants::run(&root, only.as_deref().unwrap_or_default()),
+        Chore::Mutants { only, volumes } => {
+            mutants::run(&root, only.as_deref().unwrap_or_default(), volumes)
+        }
         Chore::Package => package::run(&root),
         Chore::Bench { args } => bench(&root, args),
     }

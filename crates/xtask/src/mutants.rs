@@ -12,11 +12,12 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, bail, ensure};
 
 /// The quick ones first: most faults go no further.
-const CHECKS: [&[&str]; 3] = [
+const CHECKS: &[&[&str]] = &[
     &["test", "--package", "orchestrator", "--package", "scheduler", "--package", "dispatch"],
     &["test", "--package", "sim", "--test", "fixpoint"],
     &["run", "--bin", "sim", "--", "--seed", "1", "--count", "200"],
 ];
+const VOLUME_CHECKS: &[&[&str]] = &[&["run", "--bin", "sim", "--", "--volumes", "--count", "100"]];
 /// Some faults make loops that do not end.
 const LIMIT_SECONDS: &str = "600";
 /// Of all faults, in hundredths.
@@ -28,15 +29,16 @@ struct Mutant {
     new: String,
 }
 
-pub(crate) fn run(root: &Path, only: &str) -> Result<()> {
-    let list = root.join("tests/mutants/list.txt");
+pub(crate) fn run(root: &Path, only: &str, of_volumes: bool) -> Result<()> {
+    let (list, checks) =
+        if of_volumes { ("volumes.txt", VOLUME_CHECKS) } else { ("list.txt", CHECKS) };
+    let list = root.join("tests/mutants").join(list);
     let text = fs::read_to_string(&list).with_context(|| list.display().to_string())?;
     let mutants = parse(&text)?;
     let has = |m: &&Mutant| m.file.to_string_lossy().contains(only) || m.old.contains(only);
     let chosen: Vec<&Mutant> = mutants.iter().filter(has).collect();
     let tree = root.join("target/mutants");
     copy_sources(root, &tree)?;
-    ensure!(finds(root, &tree)?.is_none(), "the tests fail without any fault");
     let mut survivors = 0;
     for mutant in &chosen {
         let path = tree.join(&mutant.file);
@@ -48,7 +50,7 @@ pub(crate) fn run(root: &Path, only: &str) -> Result<()> {
             mutant.old
         );
         fs::write(&path, good.replace(&mutant.old, &mutant.new))?;
-        let found = finds(root, &tree);
+        let found = finds(root, &tree, checks);
         fs::write(&path, good)?;
         let (file, new) = (mutant.file.display(), &mutant.new);
         match found? {
@@ -59,6 +61,8 @@ pub(crate) fn run(root: &Path, only: &str) -> Result<()> {
             }
         }
     }
+    // Last, because the build directory is shared and must not keep a fault.
+    ensure!(finds(root, &tree, checks)?.is_none(), "the tests fail without any fault");
     println!("{} faults, {survivors} not found", chosen.len());
     if survivors * 100 > chosen.len() * (100 - FOUND_MIN) {
         bail!("the tests find less than {FOUND_MIN} % of them");
@@ -83,12 +87,12 @@ fn parse(text: &str) -> Result<Vec<Mutant>> {
 }
 
 /// The name of the check that fails.
-fn finds(root: &Path, tree: &Path) -> Result<Option<String>> {
-    for check in CHECKS {
+fn finds(root: &Path, tree: &Path, checks: &[&[&str]]) -> Result<Option<String>> {
+    for check in checks {
         let status = Command::new("timeout")
             .arg(LIMIT_SECONDS)
             .arg(env!("CARGO"))
-            .args(check)
+            .args(*check)
             .current_dir(tree)
             .env("CARGO_TARGET_DIR", root.join("target"))
             .stdout(Stdio::null())

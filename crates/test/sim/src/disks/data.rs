@@ -46,9 +46,13 @@ impl History {
         self.written.insert((id, data.generation), data.written);
     }
 
+    fn has_later(&self, id: VolumeId, generation: u64) -> bool {
+        self.written.range((id, generation + 1)..=(id, u64::MAX)).next().is_some()
+    }
+
     /// Invariant: there are never two writers.
     pub(super) fn write(&mut self, id: VolumeId, data: Data) -> Result<(), String> {
-        if self.written.range((id, data.generation + 1)..=(id, u64::MAX)).next().is_some() {
+        if self.has_later(id, data.generation) {
             return Err(format!("generation {} is written after a later one", data.generation));
         }
         self.in_use.insert(id, data.generation);
@@ -58,6 +62,10 @@ impl History {
 
     /// Invariant: the reported loss is never less than the real one, nor more than `max-loss`.
     pub(super) fn check_loss(&self, volume: &Volume, opened: Data) -> Result<(), String> {
+        // A node that is cut off may still open a generation that the managers have taken back.
+        if self.has_later(volume.id, volume.generation) {
+            return Ok(());
+        }
         let last = self.in_use.get(&volume.id).map(|generation| (volume.id, *generation));
         let before = match last.filter(|(_, generation)| *generation >= opened.generation) {
             Some(key) => self.written[&key],

@@ -52,7 +52,8 @@ impl World {
             let is_safe = view.volumes().all(|one| {
                 one.holder_is_whole == one.policy().is_copied && one.phase == VolumePhase::Open
             });
-            if is_safe && view.index() == before && self.seen().0.len() == 1 {
+            let is_quiet = view.index() == before || self.has_backups_only();
+            if is_safe && is_quiet && self.seen().0.len() == 1 {
                 return Ok(());
             }
         }
