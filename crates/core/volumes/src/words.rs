@@ -54,7 +54,9 @@ pub fn check_start(input: Input<'_>, volume: &Volume) -> Result<Option<String>, 
 pub fn status(input: Input<'_>, volume: &Volume) -> Vec<String> {
     let (group, home) = (Group::of(input.view, volume), name(input, volume.home));
     if failover::is_stranded(input, volume) {
-        return vec![of_stranded(input, volume, &group)];
+        let failure = volume.outcome.clone().and_then(|outcome| outcome.result.err());
+        let lines = [of_stranded(input, volume, &group)].into_iter();
+        return lines.chain(jobs::status(input, volume)).chain(failure).collect();
     }
     let mut lines = Vec::new();
     lines.extend(VolumePolicy::parse(&volume.labels).err().map(|fault| fault.to_string()));
@@ -90,7 +92,13 @@ fn of_stranded(input: Input<'_>, volume: &Volume, group: &Group) -> String {
         }
     };
     let start = format!("`shoal volume start {} --accept-loss`", volume.name);
+    let has_backup = volume.backup_done.is_some() && volume.policy().backup.is_some();
     match failover::obstacle(input, group) {
+        // Without a copy, accepting the loss would start the task with an empty volume.
+        Some(why) if has_backup && !volume.holder_is_whole => format!(
+            "{cause} and {why}: bring {lost} back, or run `shoal volume restore {}`",
+            volume.name
+        ),
         Some(why) => format!("{cause} and {why}: bring {lost} back, or run {start}"),
         None if volume.services.is_empty() => {
             format!("{cause}: the copy opens when a service needs it, or by {start}")

@@ -82,6 +82,10 @@ impl Node {
         if checked.is_ok() && volume.as_ref().is_some_and(Volume::expects_data) {
             checked = self.runtime.check_volume_writable(&slot.name);
         }
+        if volume.is_some() && !is_primary && matches!(checked, Err(DirectoryFault::Gone)) {
+            // This node has just given the directory up.
+            return None;
+        }
         // One bad sector is no reason to stop a task that has nowhere else to go.
         let read_failed_at = slot.status().read_failed_at;
         if read_failed_at.is_some_and(|at| now().0 < at.0 + READ_FAILURE_LASTS.0)
