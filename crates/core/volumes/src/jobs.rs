@@ -58,6 +58,11 @@ fn has(volume: &Volume, job: &VolumeJob) -> bool {
     volume.job.as_ref().is_some_and(|own| own.number == job.number && own.node == job.node)
 }
 
+/// `true` for routine work that gives way to moves and to users' commands.
+fn can_wait(job: &VolumeJob) -> bool {
+    job.is_scheduled && matches!(job.action, VolumeAction::Verify | VolumeAction::Prune)
+}
+
 fn is_rescued(volume: &Volume) -> bool {
     volume.job.as_ref().is_some_and(|job| job.is_rescue)
 }
@@ -80,7 +85,13 @@ fn step(input: Input<'_>, job: &VolumeJob, members: &mut [&mut Volume]) {
     if members.iter().all(|volume| volume.phase == VolumePhase::Replacing) {
         return;
     }
-    if let Some(why) = find_obstacle(input, job, members) {
+    let obstacle = find_obstacle(input, job, members);
+    let is_moving = members.iter().any(|volume| volume.target.is_some());
+    if can_wait(job) && (is_moving || obstacle.is_some()) {
+        // It is still due, and begins again when the volume is idle.
+        return members.iter_mut().for_each(|volume| volume.job = None);
+    }
+    if let Some(why) = obstacle {
         return members.iter_mut().for_each(|volume| fail(input, volume, &why));
     }
     if !job.action.replaces_data() {

@@ -30,6 +30,7 @@ pub struct Source<'a> {
     pub directory: PathBuf,
     /// The other volumes that belong to this moment, even if they cannot be backed up now.
     pub group: Vec<String>,
+    pub created_ms: u64,
     pub is_after_empty_start: bool,
     /// Read back all of the backup, however large it is.
     pub reads_all: bool,
@@ -187,6 +188,7 @@ impl<'a> Saver<'a> {
             added_bytes: self.blobs.added_bytes,
             is_after_empty_start: self.source.is_after_empty_start,
             group: self.source.group.clone(),
+            created_ms: Some(self.source.created_ms),
             tree: root,
         }))
     }

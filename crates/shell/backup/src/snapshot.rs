@@ -24,6 +24,9 @@ pub struct Snapshot {
     pub is_after_empty_start: bool,
     /// The other volumes that were captured in the same freeze.
     pub group: Vec<String>,
+    /// When the volume had been created, which tells it from others of the same name.
+    #[serde(skip)]
+    pub created_ms: Option<u64>,
     #[serde(skip)]
     pub(crate) tree: Id,
 }
@@ -49,6 +52,14 @@ struct SnapshotFile {
 }
 
 impl Snapshots {
+    /// `true` if the backups so far are of an earlier volume of this name, and none of the present
+    /// one counts as a regular backup yet.
+    #[must_use]
+    pub fn are_of_earlier_volume(&self, created_ms: u64) -> bool {
+        let last = self.all.iter().rfind(|one| !one.is_after_empty_start);
+        last.and_then(|last| last.created_ms).is_some_and(|other| other != created_ms)
+    }
+
     /// The first few unreadable files, for a message; `None` if there are none.
     #[must_use]
     pub fn name_unreadable(&self) -> Option<String> {
@@ -85,6 +96,7 @@ impl Repository {
                 added_bytes: file.summary["data_added_packed"].as_u64().unwrap_or(0),
                 is_after_empty_start: tags.iter().any(|tag| tag == EMPTY_START_TAG),
                 group: group.map(str::to_owned).collect(),
+                created_ms: tags.iter().find_map(|tag| tag.strip_prefix(CREATED_TAG)?.parse().ok()),
                 tree: file.tree,
             });
         }
@@ -109,6 +121,7 @@ impl Repository {
         let mut tags = vec![TAG.to_owned()];
         tags.extend(snapshot.is_after_empty_start.then(|| EMPTY_START_TAG.to_owned()));
         tags.extend(snapshot.group.iter().map(|name| format!("{GROUP_TAG}{name}")));
+        tags.extend(snapshot.created_ms.map(|created| format!("{CREATED_TAG}{created}")));
         let file = json!({
             "time": base::time::rfc3339_ns(time_ms * 1_000_000), "tree": tree,
             "paths": [format!("/{volume}")], "hostname": TAG, "username": "root", "tags": tags,
@@ -125,7 +138,16 @@ impl Snapshot {
     pub(crate) fn example(time_ms: u64, is_after_empty_start: bool, group: &[&str]) -> Self {
         let id = Id::of(&time_ms.to_le_bytes());
         let group = group.iter().map(|name| (*name).to_owned()).collect();
-        Self { id, time_ms, size_bytes: 0, added_bytes: 0, is_after_empty_start, group, tree: id }
+        Self {
+            id,
+            time_ms,
+            size_bytes: 0,
+            added_bytes: 0,
+            is_after_empty_start,
+            group,
+            created_ms: None,
+            tree: id,
+        }
     }
 }
 
@@ -137,3 +159,4 @@ const SNAPSHOTS: &str = "snapshots";
 const TAG: &str = "shoal";
 const EMPTY_START_TAG: &str = "shoal-after-empty-start";
 const GROUP_TAG: &str = "shoal-with=";
+const CREATED_TAG: &str = "shoal-created=";

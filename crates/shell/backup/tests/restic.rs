@@ -51,6 +51,7 @@ impl Place {
             volume,
             directory: self.0.path().join(volume),
             group: Vec::new(),
+            created_ms: 1,
             is_after_empty_start: false,
             reads_all: false,
         }
@@ -303,4 +304,18 @@ fn a_group_shares_one_moment_and_a_broken_target_fails_alone() {
     let [data, log] = ["data", "log"].map(|name| place.1.snapshots(name).unwrap());
     let choice = backup::choose(&data, std::slice::from_ref(&log), None, u64::MAX).unwrap();
     assert_eq!(choice.others, [Some(log.all[0].clone())]);
+}
+
+#[test]
+fn a_volume_is_told_from_an_earlier_one_of_its_name() {
+    let place = Place::new();
+    let is_new = |created| place.1.snapshots("data").unwrap().are_of_earlier_volume(created);
+    assert!(!is_new(2));
+    place.save(&mut NoWriters);
+    assert_eq!([is_new(1), is_new(2)], [false, true]);
+    for is_after_empty_start in [true, false] {
+        let source = Source { created_ms: 2, is_after_empty_start, ..place.source("data") };
+        backup::save(&[source], place.0.path(), &mut NoWriters, &|| Ok(())).unwrap();
+        assert_eq!(is_new(2), is_after_empty_start);
+    }
 }

@@ -107,6 +107,7 @@ fn uploads_carry_checksums_and_a_restore_reads_packs_not_files() {
         volume: "data",
         directory: dir.path().join("data"),
         group: Vec::new(),
+        created_ms: 1,
         is_after_empty_start: false,
         reads_all: true,
     };

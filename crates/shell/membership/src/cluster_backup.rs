@@ -16,6 +16,7 @@ use crate::restore::parse_key;
 use crate::{Node, Standing, export_cluster};
 
 const LOOK_PERIOD: Duration = Duration::from_secs(2);
+const UNRECORDED_PAUSE: Duration = Duration::from_secs(300);
 /// A share that does not respond would block for ever.
 const TARGET_LIMIT: Duration = Duration::from_secs(1_800);
 
@@ -28,10 +29,17 @@ impl Node {
             let now = cluster.now();
             let backup = cluster.snapshot().cluster().and_then(|known| known.backup.clone());
             let is_due = |backup: &ClusterBackup| backup.next(now).is_some_and(|next| next <= now);
-            if let Some(backup) = backup.filter(|backup| cluster.is_led_here() && is_due(backup))
-                && let Err(fault) = attempt(&cluster, *backup).await
-            {
+            let Some(backup) = backup.filter(|backup| cluster.is_led_here() && is_due(backup))
+            else {
+                continue;
+            };
+            if let Err(fault) = attempt(&cluster, *backup).await {
                 tracing::warn!(%fault, "the scheduled cluster backup failed");
+                // If the result could not be stored, every look would write another file.
+                let stored = cluster.snapshot().cluster().and_then(|known| known.backup.clone());
+                if stored.is_some_and(|backup| is_due(&backup)) {
+                    tokio::time::sleep(UNRECORDED_PAUSE).await;
+                }
             }
         }
     }

@@ -1,8 +1,9 @@
 //! Turns a user's command into a job: which volumes take part, and which node runs it.
 
+use types::limits::SUSPICION_PERIOD;
 use types::{NodeId, Volume, VolumeAction, VolumeJob, VolumePhase};
 
-use super::runs_group_jobs;
+use super::{can_wait, runs_group_jobs};
 use crate::group::Group;
 use crate::{Input, failover};
 
@@ -16,7 +17,7 @@ pub struct JobRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JobRefusal {
-    /// Another job has to end first.
+    /// Another job has to end first, or the managers have to find out whether the node is down.
     Busy,
     /// The volume is moving or opening, or its node has not reported yet.
     NotReady,
@@ -59,9 +60,9 @@ pub fn request_job(
         return Err(JobRefusal::Impossible(format!("upgrade {name} and all managers first")));
     }
     // A job that is stuck on a lost node must not keep a restore from taking over.
-    let is_busy = |member: &Volume| {
-        member.job.as_ref().is_some_and(|own| !input.is_lost(own.node) || !job.fetches_first())
-    };
+    let gives_way =
+        |own: &VolumeJob| job.fetches_first() && (input.is_lost(own.node) || can_wait(own));
+    let is_busy = |member: &Volume| member.job.as_ref().is_some_and(|own| !gives_way(own));
     if members.iter().any(is_busy) {
         return Err(JobRefusal::Busy);
     }
@@ -89,7 +90,11 @@ fn choose_node(
     action: &VolumeAction,
 ) -> Result<NodeId, JobRefusal> {
     if !failover::is_stranded(input, volume) {
-        return volume.home.ok_or(JobRefusal::NotReady);
+        let primary = volume.home.ok_or(JobRefusal::NotReady)?;
+        // It will soon be heard again or count as down, and a restore works either way.
+        let is_in_doubt = input.silence(primary) >= SUSPICION_PERIOD
+            && matches!(action, VolumeAction::Restore { .. });
+        return if is_in_doubt { Err(JobRefusal::Busy) } else { Ok(primary) };
     }
     if !matches!(action, VolumeAction::Restore { .. } | VolumeAction::Verify) {
         return Err(JobRefusal::NotReady);

@@ -12,6 +12,7 @@ impl Scene {
     /// Node a has these volumes of one task, and each has been backed up once.
     fn backed_up(names: &[&str], labels: &str) -> Self {
         let mut scene = Self::new("service db replicas=1", labels);
+        scene.now = scene.now + Millis::from_secs(3_600);
         let service = scene.view.service(service_id("db")).unwrap().clone();
         let mut spec = ServiceSpec::clone(&service.spec);
         let mount = spec.task.container.mounts.remove(0);
@@ -237,4 +238,23 @@ fn verification_follows_its_schedule_and_a_failure_keeps_the_last_success() {
     assert_eq!([scene.after(60), scene.after(DAY)], [None, Some(VolumeAction::Verify)]);
     assert_eq!(scene.finish("a", Err("corrupt"), Findings::default()).backups.verified, verified);
     assert_eq!(scene.said(), "not verified: corrupt");
+}
+
+#[test]
+fn a_scheduled_verification_gives_way_to_a_move_and_to_a_restore() {
+    let verifying = || Scene::backed_up(&["data"], "backup=/mnt,backup-verify-schedule=@daily");
+    let mut scene = verifying();
+    let moving = Volume { target: Some(node_id("b")), ..scene.settle() };
+    assert_eq!(moving.job.as_ref().map(|job| &job.action), Some(&VolumeAction::Verify));
+    apply(&mut scene.view, Author::Api, Change::SetVolume(Box::new(moving)));
+    let volume = scene.settle();
+    assert_eq!((volume.phase, volume.backups.verify.error), (VolumePhase::CatchingUp, None));
+    assert_eq!(verifying().ask(RESTORE).unwrap().action, RESTORE);
+}
+
+#[test]
+fn a_restore_waits_to_see_whether_a_silent_node_is_down() {
+    let mut scene = Scene::backed_up(&["data"], "backup=/mnt");
+    scene.monotonic.0 += 10_000;
+    assert_eq!(scene.ask(RESTORE), Err(JobRefusal::Busy));
 }

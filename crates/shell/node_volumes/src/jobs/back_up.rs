@@ -18,12 +18,16 @@ use crate::lock;
 /// A large backup is read back in full this often. Old backups expire only then.
 const READ_BACK_PERIOD: Millis = Millis::from_secs(7 * 86_400);
 
+/// For so long after its creation, a volume may be waiting for its restore.
+const EMPTY_START_PERIOD: Millis = Millis::from_secs(86_400);
+
 /// A member whose directory and repository are in order.
 struct Ready<'a> {
     member: &'a Member,
     repository: Repository,
     target: String,
     created: Timestamp,
+    is_after_empty_start: bool,
 }
 
 impl Work {
@@ -64,8 +68,9 @@ impl Work {
         let name = member.name();
         let target = policy(&member.order.volume)?.target;
         let absent = || io::Error::other(format!("no task has made volume {name} yet"));
-        let created = Timestamp(member.duty.own_folder()?.ok_or_else(absent)?.created_at_ms);
-        member.duty.mark()?;
+        let local = member.duty.own_folder()?.ok_or_else(absent)?;
+        let created = Timestamp(local.created_at_ms);
+        member.check_directory()?;
         if self.job.is_scheduled && member.order.volume.backups.is_other_data(created) {
             // The managers pause the schedule when they see this.
             lock(&member.findings).data_created = Some(created);
@@ -75,7 +80,16 @@ impl Work {
             return Err(io::Error::other(format!("{BACKUP}: name a folder outside the volume")));
         }
         let repository = open_for(&member.order, Access::Write, self.job.accepts_repository)?;
-        Ok(Ready { member, repository, target, created })
+        // A service that is deployed again after its node was removed gets a new record, so only
+        // the repository knows that there was data before. The user may be about to restore it.
+        let may_be_restored = self.job.is_scheduled
+            && local.mark.is_none_or(|mark| mark.job.is_none())
+            && ports::Clock::now(&clock::SystemClock) < created + EMPTY_START_PERIOD;
+        let state = &member.order.volume.backups;
+        let is_after_empty_start = state.empty_start.is_some()
+            || state.is_other_data(created)
+            || may_be_restored && repository.snapshots(name)?.are_of_earlier_volume(created.0);
+        Ok(Ready { member, repository, target, created, is_after_empty_start })
     }
 
     fn save(&self, ready: &[&Ready<'_>]) -> io::Result<Vec<io::Result<Saved>>> {
@@ -108,14 +122,14 @@ impl Ready<'_> {
 
     fn source(&self, members: &[Member], reads_all: bool) -> Source<'_> {
         let volume = &self.member.order.volume;
-        let state = &volume.backups;
         let others = members.iter().map(Member::name).filter(|name| *name != volume.name);
         Source {
             repository: &self.repository,
             volume: &volume.name,
             directory: self.member.duty.node.runtime.volume_path(&volume.name),
             group: others.map(str::to_owned).collect(),
-            is_after_empty_start: state.empty_start.is_some() || state.is_other_data(self.created),
+            created_ms: self.created.0,
+            is_after_empty_start: self.is_after_empty_start,
             reads_all,
         }
     }
@@ -153,6 +167,17 @@ impl Ready<'_> {
 }
 
 impl Member {
+    /// Refuses a directory that is not the volume's own, such as a mount point without its disk.
+    fn check_directory(&self) -> io::Result<()> {
+        let node = &self.duty.node;
+        match node.runtime.check_volume_directory(self.name()) {
+            Err(fault) if node.is_failure(&self.duty.slot, &fault) => {
+                Err(io::Error::other(fault.to_string()))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn prune(&self, repository: &Repository) -> io::Result<()> {
         repository.prune(&|| self.duty.check())
     }
