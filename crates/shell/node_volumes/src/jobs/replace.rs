@@ -60,8 +60,13 @@ impl Work {
                 ));
             };
             let staged = self.pending_dir().join(member.order.volume.id.to_string());
+            let had_disk = member.duty.node.runtime.has_own_disk(name);
             let kept = self.swap(member, &staged, source)?;
-            let message = describe(name, source, kept.as_deref()) + notes;
+            let mut message = describe(name, source, kept.as_deref()) + notes;
+            if had_disk {
+                message += "; its own disk went with the previous data, so the restored data is \
+                            on the disk of the node's data directory";
+            }
             replaced.push((member, kept));
             Ok(message)
         };
