@@ -11,7 +11,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::{fs, io};
 
-use nix::sys::statvfs::statvfs;
+use nix::sys::statvfs::{Statvfs, statvfs};
 
 use crate::error::{about, unfit};
 use crate::{Entry, Tree};
@@ -24,7 +24,7 @@ impl Probe {
     /// `copy` is the copy's directory. `tree` must have been checked.
     pub(crate) fn try_tree(&mut self, tree: &Tree, copy: &Path) -> io::Result<()> {
         let refuse = |error| unfit(format!("this node could not promote it: {error}"));
-        check_space(tree, copy).map_err(refuse)?;
+        check_space(tree, &statvfs(copy)?).map_err(refuse)?;
         if self.0.len() > SHAPES_MAX {
             self.0.clear();
         }
@@ -78,8 +78,7 @@ fn try_entry(entry: &Entry, place: &Path) -> io::Result<()> {
 }
 
 /// Regular files exist already, but everything else needs an inode and may need a block.
-fn check_space(tree: &Tree, copy: &Path) -> io::Result<()> {
-    let disk = statvfs(copy)?;
+fn check_space(tree: &Tree, disk: &Statvfs) -> io::Result<()> {
     let inodes = tree.entries.iter().filter(|entry| !entry.is_file()).count() as u64;
     let directories = tree.entries.iter().filter(|entry| entry.is_dir()).count() as u64;
     // File systems without a fixed number of inodes report none.

@@ -46,11 +46,33 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Names the copy in `dir`, if there is one. It is whole if its round is not zero.
+    /// Names the copy in `dir`, unless there is none or its state is damaged. It is whole if its
+    /// round is not zero.
     pub fn peek(dir: &Path) -> io::Result<Option<Head>> {
-        match read_head(&dir.join(COMMITTED))? {
-            None => read_head(&dir.join(STATE)),
-            committed => Ok(committed),
+        let head = match read_head(&dir.join(COMMITTED)) {
+            Ok(None) => read_head(&dir.join(STATE)),
+            committed => committed,
+        };
+        head.or_else(|error| if is_damage(&error) { Ok(None) } else { Err(error) })
+    }
+
+    /// `false` if somebody has deleted the state or all objects.
+    #[must_use]
+    pub fn is_present(dir: &Path) -> bool {
+        dir.join(STATE).exists() && dir.join(OBJECTS).exists()
+    }
+
+    /// Like [`Self::open`], but a copy whose state or journal is damaged starts over as an
+    /// incomplete one. Its objects stay, so that the primary sends only what differs.
+    pub fn open_for_sync(dir: &Path, volume: &Head, sums: Checksums) -> io::Result<Self> {
+        match Self::open(dir, volume, sums) {
+            Err(error) if is_damage(&error) => {
+                for name in [STATE, COMMITTED] {
+                    remove_file(&dir.join(name))?;
+                }
+                Self::open(dir, volume, Checksums::default())
+            }
+            opened => opened,
         }
     }
 
@@ -68,6 +90,9 @@ impl Replica {
                 state
             }
         };
+        if state.head.round > 0 {
+            state.tree.check()?;
+        }
         let mut sums = Some(sums).filter(|sums| sums.head == state.head).unwrap_or_default();
         sums.head = state.head.clone();
         sums.use_seed(Self::peek(dir)?.map_or(0, |head| head.seed));
@@ -354,6 +379,10 @@ pub(crate) fn read_head(path: &Path) -> io::Result<Option<Head>> {
         head: Head,
     }
     Ok(read::<HeadOnly>(path)?.map(|state| state.head))
+}
+
+fn is_damage(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
 fn remove_file(path: &Path) -> io::Result<()> {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use copy::frame::Head;
-use copy::{Replica, Sender};
+use copy::{Checksums, Replica, Sender};
 use ports::Clock;
 use runtime::{ContainerRuntime, Volume};
 use safefs::remove;
@@ -235,7 +235,7 @@ impl Duty {
             return Ok(None);
         };
         let dest = self.node.built_dir(self.slot.id);
-        self.with_copy(&head, |copy| vet(copy).and_then(|()| copy.build(&dest)))?;
+        self.with_copy(Replica::open, &head, |copy| vet(copy).and_then(|()| copy.build(&dest)))?;
         let mut volume = Volume::default();
         (volume.name, volume.labels) = (self.slot.name.clone(), head.labels);
         volume.created_at_ms = head.created_at_ms;
@@ -245,11 +245,12 @@ impl Duty {
     /// Opens the copy, or starts one of `volume`, and keeps its checksums for the next time.
     pub(crate) fn with_copy<T>(
         &self,
+        open: fn(&Path, &Head, Checksums) -> io::Result<Replica>,
         volume: &Head,
         work: impl FnOnce(&mut Replica) -> io::Result<T>,
     ) -> io::Result<T> {
         let sums = std::mem::take(&mut *lock(&self.slot.checksums));
-        let mut copy = Replica::open(&self.node.copy_dir(self.slot.id), volume, sums)?;
+        let mut copy = open(&self.node.copy_dir(self.slot.id), volume, sums)?;
         let result = work(&mut copy);
         self.report_scrub(&copy);
         *lock(&self.slot.checksums) = copy.close();

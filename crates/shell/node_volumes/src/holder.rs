@@ -126,7 +126,7 @@ impl Duty {
             self.slot.set_found(self.volume.generation, ReplicaState::Partial);
             return Ok(());
         };
-        self.with_copy(&head, |copy| {
+        self.with_copy(Replica::open, &head, |copy| {
             copy.rewind();
             while self.check().is_ok() && self.silent_since() == Some(since) {
                 let is_finished = copy.check_alone(CHECK_BYTES)?;
@@ -156,14 +156,15 @@ impl Duty {
         if head.name != self.slot.name {
             return Err(ended("a stream of another volume"));
         }
-        let own = Replica::peek(&self.node.copy_dir(self.slot.id))?;
+        let dir = self.node.copy_dir(self.slot.id);
+        let own = Replica::peek(&dir)?;
         let is_same_volume = own.is_none_or(|own| own.created_at_ms == head.created_at_ms);
         if last_copy::check(Deletion::Sync { is_same_volume }).is_err() {
             // Syncs of the new volume would wipe out the last that is left of the old one.
             self.keep_copy("was the copy of a volume that has been made anew")?;
         }
         let mut link = Link::new(stream, self, breaks);
-        let taken = self.with_copy(&head, |copy| {
+        let taken = self.with_copy(Replica::open_for_sync, &head, |copy| {
             self.slot.status().found = Some(Found::copy(&head.name, copy.head()));
             let taken = self.take_into(copy, &mut link, home, &head);
             if taken.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
@@ -172,11 +173,16 @@ impl Duty {
             taken
         });
         let is_same_volume = !taken.as_ref().is_err_and(is_other_directory);
-        if last_copy::check(Deletion::Sync { is_same_volume }).is_ok() {
+        if last_copy::check(Deletion::Sync { is_same_volume }).is_err() {
+            self.keep_copy("was the copy from before the primary's directory was replaced")?;
+        } else if taken.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+            && !Replica::is_present(&dir)
+        {
+            tracing::error!(volume = self.slot.name, "the copy has vanished, and is made again");
+        } else {
             return taken;
         }
         // The primary opens a new stream, which starts a new copy.
-        self.keep_copy("was the copy from before the primary's directory was replaced")?;
         self.slot.set_found(head.generation, ReplicaState::Partial);
         self.node.publish();
         Ok(())

@@ -17,7 +17,7 @@ impl Stream {
         let (link, mut theirs) = UnixStream::pair().unwrap();
         let standby = std::thread::spawn(move || {
             let Ok(Frame::Rounds(head)) = Frame::read(&mut theirs) else { panic!("no greeting") };
-            let mut copy = Replica::open(&dir, &head, sums).unwrap();
+            let mut copy = Replica::open_for_sync(&dir, &head, sums).unwrap();
             let mut serve = || -> io::Result<()> {
                 copy.check_same_directory(&head, None)?;
                 let scratch = dir.with_file_name("scratch");
@@ -124,6 +124,20 @@ fn a_write_to_a_vanished_object_does_not_hide_the_loss() {
 }
 
 #[test]
+fn a_copy_with_a_damaged_state_starts_over_with_its_objects() {
+    let mut pair = Pair::filled();
+    let mut stream = pair.connect(1, &[]);
+    pair.sync(&mut stream);
+    stream.close();
+    fs::write(pair.copy_dir().join("state"), [0xff; 100]).unwrap();
+    assert_eq!(Replica::peek(&pair.copy_dir()).unwrap(), None);
+    let mut stream = pair.connect(1, &[]);
+    assert_eq!(pair.sync(&mut stream).bytes, 0);
+    stream.close();
+    assert_eq!(pair.opened(), described(&pair.home));
+}
+
+#[test]
 fn a_standby_finds_damage_without_its_primary() {
     let mut pair = Pair::filled();
     let mut stream = pair.connect(1, &[]);
@@ -193,7 +207,7 @@ fn a_sync_that_could_not_be_promoted_is_refused() {
 #[test]
 fn after_a_failover_only_differences_go_to_a_former_standby() {
     let mut pair = Pair::filled();
-    pair.change((6, 0, 0, 0)).ok();
+    fs::hard_link(pair.home.join("a"), pair.home.join("dir/link")).unwrap();
     let mut stream = pair.connect(1, &[]);
     pair.sync(&mut stream);
     stream.close();
