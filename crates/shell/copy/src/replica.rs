@@ -150,7 +150,9 @@ impl Replica {
     /// Fills vanished and truncated objects with zeros, so that the rest of a damaged copy can be
     /// built.
     pub fn fill_gaps(&mut self) -> io::Result<()> {
-        for (object, size) in self.sizes.clone() {
+        self.begin_check()?;
+        for object in self.sums.damaged_objects() {
+            let size = self.sizes.get(&object).copied().unwrap_or(0);
             if self.open_object(object)?.is_none_or(|file| file.facts.len() < size) {
                 self.resize(object, size)?;
                 sync(&[self.path(object)])?;

@@ -3,6 +3,7 @@
 //! As much as possible is listed and read while the writers run. They never wait for the receiver,
 //! and are thawed however a pass ends.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -104,10 +105,12 @@ impl Pass<'_, '_> {
             self.list_ahead(member, scanner, &root).map_err(GroupError::of(member))?;
             roots.push(root);
         }
-        self.freeze(scanners)?;
+        // Later passes stay frozen, so that a sync ends even if the changes never let up.
+        let may_thaw = number < PASSES_MAX / 2;
+        self.freeze(scanners, may_thaw)?;
         let avoidable = scanners.iter().filter(|scanner| scanner.can_list_ahead());
         let backlog: usize = avoidable.map(|scanner| scanner.listing.backlog()).sum();
-        if backlog > PAUSE_NAMES && number < PASSES_MAX / 2 {
+        if backlog > PAUSE_NAMES && may_thaw {
             self.thaw()?;
         }
         let mut is_whole = true;
@@ -157,19 +160,35 @@ impl Pass<'_, '_> {
 
     /// Needed for reading ahead too: a write is reported before it is done, and a freeze waits for
     /// it to finish.
-    fn freeze(&mut self, scanners: &mut [&mut Scanner]) -> Result<(), GroupError> {
+    fn freeze(&mut self, scanners: &mut [&mut Scanner], may_thaw: bool) -> Result<(), GroupError> {
         self.frozen_since = Some(now());
         let mut first = Some(self.writers.freeze()?);
         let frozen_at = now();
         let moment = Timestamp(UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64));
-        for (member, scanner) in scanners.iter_mut().enumerate() {
+        let mut all = Vec::new();
+        let mut result = Ok(());
+        for member in 0..scanners.len() {
             let changes = first.take().map_or_else(|| self.writers.changes_of(member), Ok);
-            scanner.note_changes(&changes.map_err(GroupError::of(member))?);
+            match changes {
+                Ok(changes) => all.push(changes),
+                Err(error) => {
+                    result = Err(GroupError::of(member)(error));
+                    break;
+                }
+            }
+        }
+        // The writes cover the whole file system, so there can be many that concern no member.
+        let written = all.iter().filter_map(|changes| changes.ranges.as_ref().map(BTreeMap::len));
+        if may_thaw && written.sum::<usize>() > PAUSE_WRITTEN_FILES {
+            result = result.and(self.thaw().map(drop).map_err(GroupError::from));
+        }
+        for (member, (scanner, changes)) in scanners.iter_mut().zip(all).enumerate() {
+            scanner.note_changes(&changes);
             scanner.note_touched(self.writers, member);
             self.rounds[member].frozen_at = frozen_at;
             self.rounds[member].moment = moment;
         }
-        Ok(())
+        result
     }
 
     fn take(&mut self, member: usize, object: u64, offset: u64, bytes: &[u8]) -> io::Result<()> {
@@ -224,6 +243,9 @@ const PAUSE_BYTES: u64 = 8 * 1024 * 1024;
 
 /// More names than this are listed while the writers run. They take about 20 ms.
 pub(crate) const PAUSE_NAMES: usize = 2_048;
+
+/// More written files than this are looked up while the writers run.
+const PAUSE_WRITTEN_FILES: usize = 8_192;
 
 const LISTINGS_AHEAD_MAX: u32 = 4;
 

@@ -69,6 +69,9 @@ struct Seen {
     stamp: Stamp,
 }
 
+/// Opening a file takes about as long as reading this much.
+const FILE_COST_BYTES: u64 = 32 * 1024;
+
 /// Bytes that are due.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Due {
@@ -213,7 +216,11 @@ impl Scanner {
             object.due = merged(std::mem::take(&mut object.due), object.hashes.len());
             let bytes = object.due.iter().map(Range::len).sum::<usize>() as u64 * BLOCK_BYTES;
             let recurs = std::mem::take(&mut object.recurs);
-            *(if recurs { &mut due.always } else { &mut due.once }) += bytes;
+            match bytes {
+                0 => {}
+                _ if recurs => due.always += bytes,
+                _ => due.once += bytes.max(FILE_COST_BYTES),
+            }
             bytes > 0
         });
         due

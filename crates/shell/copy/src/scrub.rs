@@ -53,6 +53,10 @@ impl Checksums {
         self.verified_at
     }
 
+    pub(crate) fn damaged_objects(&self) -> Vec<u64> {
+        self.damaged.keys().copied().collect()
+    }
+
     pub(crate) fn use_seed(&mut self, seed: u64) {
         if self.seed != seed {
             self.seed = seed;
@@ -194,9 +198,15 @@ impl Replica {
         Ok(Damage { runs })
     }
 
-    /// Has the next call of [`Self::check_alone`] begin a new pass.
-    pub fn rewind(&mut self) {
+    /// Finds vanished and truncated objects, which is quick, and has the next call of
+    /// [`Self::check_alone`] begin a new pass.
+    pub fn begin_check(&mut self) -> io::Result<()> {
         self.sums.cursor = None;
+        let is_wrong = |(object, size): &(&u64, &u64)| {
+            !self.path(**object).metadata().is_ok_and(|facts| facts.len() == **size)
+        };
+        let wrong: Vec<u64> = self.sizes.iter().filter(is_wrong).map(|(id, _)| *id).collect();
+        wrong.into_iter().try_for_each(|object| self.open_object(object).map(drop))
     }
 
     /// Compares about this many bytes with the standby's own hashes. Returns `true` when a pass

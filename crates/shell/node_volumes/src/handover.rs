@@ -95,11 +95,14 @@ impl Duty {
     /// Deals with damage in a copy that is about to be promoted.
     fn vet(&self, copy: &mut Replica) -> io::Result<()> {
         let is_move = self.volume.arrival.is_some_and(|one| one.kind == ArrivalKind::Move);
-        if is_move && !copy.is_built() {
+        if !is_move && !copy.is_built() {
+            // The managers fail over to a copy with known damage only if a user accepts the loss.
+            copy.fill_gaps()?;
+        } else if !copy.is_built() {
             // The primary is from an earlier release and asked for no proof, or this node has
             // restarted since.
             let began = Instant::now();
-            copy.rewind();
+            copy.begin_check()?;
             while !copy.check_alone(CHECK_BYTES)? && began.elapsed() < LAST_CHECK_MAX {
                 self.check()?;
             }
@@ -109,10 +112,9 @@ impl Duty {
             blocks if is_move => Err(io::Error::other(format!(
                 "the copy has {blocks} damaged blocks; check this node's disk"
             ))),
-            // The managers fail over to a damaged copy only if a user has accepted the loss.
             blocks => {
                 tracing::error!(volume = self.slot.name, blocks, "promoting a damaged copy");
-                copy.fill_gaps()
+                Ok(())
             }
         }
     }

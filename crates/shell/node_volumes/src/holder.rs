@@ -127,12 +127,19 @@ impl Duty {
             return Ok(());
         };
         self.with_copy(Replica::open, &head, |copy| {
-            copy.rewind();
-            while self.check().is_ok() && self.silent_since() == Some(since) {
-                let is_finished = copy.check_alone(CHECK_BYTES)?;
+            copy.begin_check()?;
+            let is_wanted = || self.check().is_ok() && self.silent_since() == Some(since);
+            let began = Instant::now();
+            let mut is_finished = false;
+            while !is_finished && is_wanted() {
+                is_finished = copy.check_alone(CHECK_BYTES)?;
                 self.report_scrub(copy);
-                if is_finished {
-                    break;
+                // With many files this takes seconds, which the task would otherwise be down for.
+                if (is_finished || began.elapsed() > CHECK_BEFORE_BUILD)
+                    && copy.checksums().damaged_blocks() == 0
+                    && is_wanted()
+                {
+                    copy.build(&self.node.built_dir(self.slot.id))?;
                 }
             }
             Ok(())
@@ -253,6 +260,8 @@ impl Duty {
 
 /// Leaves most of the primary's lease for checking the copy.
 const SUSPICIOUS_SILENCE: Millis = Millis::from_secs(6);
+
+const CHECK_BEFORE_BUILD: Duration = Duration::from_secs(3);
 
 /// Checked between two looks at the order.
 pub(crate) const CHECK_BYTES: u64 = 16 * 1024 * 1024;

@@ -138,6 +138,21 @@ fn a_copy_with_a_damaged_state_starts_over_with_its_objects() {
 }
 
 #[test]
+fn the_rest_of_a_copy_with_a_vanished_object_can_be_built_after_a_restart() {
+    let mut pair = Pair::filled();
+    let mut stream = pair.connect(1, &[]);
+    pair.sync(&mut stream);
+    stream.close();
+    fs::remove_file(pair.object("a")).unwrap();
+    let mut copy = Replica::open(&pair.copy_dir(), &Head::default(), Checksums::default()).unwrap();
+    let dest = pair.dir.path().join("built");
+    assert!(copy.build(&dest).is_err());
+    copy.fill_gaps().and_then(|()| copy.build(&dest)).unwrap();
+    assert_eq!(copy.checksums().damaged_blocks(), 10);
+    assert_eq!(fs::read(dest.join("b")).unwrap(), fs::read(pair.home.join("b")).unwrap());
+}
+
+#[test]
 fn a_standby_finds_damage_without_its_primary() {
     let mut pair = Pair::filled();
     let mut stream = pair.connect(1, &[]);

@@ -1,7 +1,7 @@
 //! The service `app`, a shell program whose replicated volume `data` stays on the workers.
 
 use std::path::PathBuf;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use integration::{Host, LONG, Lab, MACHINE_IMAGE, MACHINE_MOUNT, import_machine, wait_until};
@@ -40,6 +40,8 @@ fn mount(labels: &[&str]) -> String {
 pub(super) fn wait_for_copy(lab: &Lab, standby: &Host) -> Result<()> {
     let since = Instant::now();
     wait_until("a new copy", 5 * LONG, || {
+        // Polling faster would take CPU time from the sync.
+        std::thread::sleep(Duration::from_millis(500));
         let waited = since.elapsed().as_secs();
         let copy = lab.host(1).volume_column("data", "Copy")?.concat();
         let (name, age) = copy.split_once(", ").context(copy.clone())?;
