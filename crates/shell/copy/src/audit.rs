@@ -103,7 +103,7 @@ impl Scanner {
         }
     }
 
-    /// After a write that nobody reported, everything is due.
+    /// After a write that nobody reported, everything is due except files that are known to be damaged.
     pub(crate) fn judge_suspects(&mut self) {
         self.audit.damaged.retain(|object| self.objects.contains_key(object));
         for Suspect { object, block, is_file_unchanged } in std::mem::take(&mut self.audit.suspects)
@@ -118,7 +118,7 @@ impl Scanner {
                 self.audit.damaged.insert(object);
             } else {
                 self.audit.missed = self.listing.path(object);
-                return self.make_all_due();
+                return self.make_all_due(&self.audit.damaged.clone());
             }
         }
     }

@@ -226,8 +226,8 @@ impl Scanner {
         due
     }
 
-    pub(crate) fn make_all_due(&mut self) {
-        for (id, object) in &mut self.objects {
+    pub(crate) fn make_all_due(&mut self, except: &BTreeSet<u64>) {
+        for (id, object) in self.objects.iter_mut().filter(|(id, _)| !except.contains(id)) {
             object.due.clear();
             object.due.push(0..object.hashes.len());
             self.due.insert(*id);
@@ -294,7 +294,7 @@ impl Scanner {
         let is_listed = listing.refresh(&root, true, &mut || proceed())?;
         let mut is_same = is_listed && listing.tree()? == *self.tree;
         self.take_back();
-        self.make_all_due();
+        self.make_all_due(&BTreeSet::new());
         let is_whole = self.read_due(&root, &mut |_, _, bytes| {
             is_same &= bytes.is_empty();
             proceed()

@@ -32,6 +32,8 @@ struct Schedule {
     is_proving: Option<bool>,
     /// Consecutive syncs of a move that took longer than a second.
     slow: u32,
+    /// The target of a move needs more than one period to read its copy back.
+    is_proof_slow: bool,
 }
 
 impl Duty {
@@ -49,6 +51,7 @@ impl Duty {
             not_before: Instant::now(),
             is_proving: None,
             slow: 0,
+            is_proof_slow: false,
             member,
         };
         while self.check().is_ok() {
@@ -77,6 +80,7 @@ impl Schedule {
             self.catch_up(&volume, began, round.map(|_| period)).await?
         } else {
             self.slow = 0;
+            self.is_proof_slow = false;
             self.report(None);
             let needs_repair = round.is_some() && self.scrub(&volume, began, period).await?;
             (None, if needs_repair { Instant::now() } else { began + period })
@@ -176,12 +180,18 @@ impl Schedule {
         period: Option<Duration>,
     ) -> io::Result<(Option<ReplicaState>, Instant)> {
         if let Some(period) = period {
+            if self.is_proof_slow {
+                let remark = "the move waits until the target has read back its whole copy";
+                self.member.duty.slot.status().remark.get_or_insert_with(|| remark.into());
+            }
             // Verifying has to outpace the writes, but syncs must keep the copy fresh meanwhile.
             let deadline = Instant::now() + (period / 2).max(2 * began.elapsed());
             if !self.prove(volume, Some(deadline)).await? {
+                self.is_proof_slow |= Instant::now() > deadline;
                 return Ok((None, Instant::now()));
             }
         }
+        self.is_proof_slow = false;
         self.slow += 1;
         if began.elapsed() < TICK || self.slow >= SLOW_ROUNDS_MAX {
             let step = ReplicaState::CaughtUp { holder: self.standby };

@@ -28,7 +28,7 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 struct Args {
     /// Which ones: containers, pull, scheduler, raft, failover, create, takeover, plug, network,
     /// dns, reach, tunnel, api, run, build; all without a name. The parts of plug are
-    /// plug-database, plug-files, plug-resync and plug-pgbench
+    /// plug-database, plug-files, plug-resync, plug-restore and plug-pgbench
     names: Vec<String>,
     /// Seconds of each measurement of the log
     #[arg(long, default_value_t = 5)]
@@ -66,7 +66,7 @@ impl From<Figure> for Row {
     }
 }
 
-const BENCHMARKS: [&str; 19] = [
+const BENCHMARKS: [&str; 20] = [
     "containers",
     "pull",
     "scheduler",
@@ -78,6 +78,7 @@ const BENCHMARKS: [&str; 19] = [
     "plug-database",
     "plug-files",
     "plug-resync",
+    "plug-restore",
     "plug-pgbench",
     "network",
     "dns",
@@ -120,6 +121,9 @@ fn measure_plug(rounds: usize, wanted: &dyn Fn(&str) -> bool) -> Result<()> {
     }
     if wanted("plug-resync") {
         show(bench::plug::resync::measure()?)?;
+    }
+    if wanted("plug-restore") {
+        show(bench::restore::measure()?)?;
     }
     if wanted("plug-pgbench") {
         show(bench::plug::pgbench::measure(rounds)?)?;

@@ -151,4 +151,15 @@ fn a_block_that_changes_without_a_write_does_not_replace_the_standbys() {
     assert_eq!(pair.round(Fault::None).unwrap().bytes, 0);
     assert_eq!(pair.sender.scanner.damaged(), Some("a".into()));
     assert_eq!(pair.sender.scanner.missed(), None);
+
+    // A missed write to another file has everything else read again.
+    pair.change((1, 1, 0, 50_000)).unwrap();
+    let_files_age();
+    pair.round(Fault::None).unwrap();
+    pair.change((2, 1, 0, 1)).unwrap();
+    pair.writers.freeze().unwrap();
+    pair.sender.scanner.check_some().unwrap();
+    pair.change((1, 1, 49_999, 1)).unwrap();
+    assert_eq!(pair.round(Fault::None).unwrap().bytes, BLOCK_BYTES);
+    assert_eq!(pair.sender.scanner.missed(), Some(&"b".into()));
 }
