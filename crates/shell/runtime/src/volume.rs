@@ -119,8 +119,7 @@ impl VolumeStore {
             return Ok(None);
         }
         let path = self.dir.join(name).join(RECORD);
-        let found =
-            files::read_record(&path).map_err(io_failed("read a volume's record", &path))?;
+        let found = read_record(&path).map_err(io_failed("read a volume's record", &path))?;
         // The folder's name counts: a crash may come between its change and that of the record.
         Ok(found.map(|volume: Volume| match volume.name == name {
             true => volume,
@@ -151,6 +150,12 @@ impl VolumeStore {
             return Ok(known);
         }
         let dir = self.dir.join(&wanted.name);
+        let is_empty = || fs::read_dir(dir.join(CONTENT)).is_ok_and(|mut all| all.next().is_none());
+        if dir.join(RECORD).exists() && wanted.options.is_empty() && is_empty() {
+            // The record may have named a share, in whose place the container would get nothing.
+            let problem = format!("{} is damaged: delete it first", dir.join(RECORD).display());
+            return Err(refused("create the volume", problem));
+        }
         let volume = Volume { format: FORMAT, created_at_ms: now_ms(), ..wanted.clone() };
         let made = || -> io::Result<()> {
             fs::create_dir_all(dir.join(CONTENT))?;
@@ -236,6 +241,16 @@ impl VolumeStore {
         self.changed.send_if_modified(|()| is_named);
         self.events.tell(|| RuntimeEvent::VolumeRemoved(name.to_owned()));
         Ok(())
+    }
+}
+
+/// A damaged record counts as none, so that it affects only its own volume. The files stay, and
+/// belong to the volume again when it is created anew.
+fn read_record(path: &Path) -> io::Result<Option<Volume>> {
+    use io::ErrorKind::{InvalidData, UnexpectedEof};
+    match files::read_record(path) {
+        Err(error) if matches!(error.kind(), InvalidData | UnexpectedEof) => Ok(None),
+        read => read,
     }
 }
 
@@ -334,6 +349,24 @@ mod tests {
         store.remove("data", Permit::named_by_user()).unwrap();
         assert!(store.list().unwrap().is_empty() && !store.path("data").exists());
         assert_eq!(store.find("../../etc").unwrap(), None);
+    }
+
+    #[test]
+    fn a_damaged_record_hides_only_its_own_volume_and_loses_no_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = VolumeStore::open(dir.path()).unwrap();
+        let named = |name: &str| Volume { name: name.into(), ..Volume::default() };
+        for name in ["empty", "full", "sound"] {
+            store.take(&named(name)).unwrap();
+        }
+        fs::write(store.path("full").join("file"), "x").unwrap();
+        for (name, text) in [("empty", ""), ("full", "{]")] {
+            fs::write(store.dir.join(name).join(RECORD), text).unwrap();
+        }
+        assert_eq!(store.list().unwrap().len(), 1);
+        assert!(store.take(&named("empty")).unwrap_err().to_string().contains("is damaged"));
+        store.take(&named("full")).unwrap();
+        assert!(store.path("full").join("file").exists());
     }
 
     #[test]

@@ -102,10 +102,12 @@ impl Node {
             DirectoryFault::Unmounted => Directory::Unmounted,
             DirectoryFault::Failing(_) => Directory::Failing,
             DirectoryFault::Replaced => Directory::Replaced,
-            DirectoryFault::Gone if self.runtime.volume_tombstones().contains(&slot.id) => {
+            DirectoryFault::Gone | DirectoryFault::NoRecord
+                if self.runtime.volume_tombstones().contains(&slot.id) =>
+            {
                 Directory::Removed
             }
-            DirectoryFault::Gone => Directory::Gone,
+            DirectoryFault::Gone | DirectoryFault::NoRecord => Directory::Gone,
             DirectoryFault::Unknown(_) => return false,
         };
         found.is_missing_data(record(slot).is_none_or(|volume| volume.expects_data()))

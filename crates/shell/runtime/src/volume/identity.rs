@@ -14,9 +14,8 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, statfs};
 use serde::{Deserialize, Serialize};
-use shim::files;
 
-use super::{CONTENT, RECORD, Volume, is_mounted};
+use super::{CONTENT, RECORD, is_mounted, read_record};
 use crate::ContainerRuntime;
 
 /// Identifies a volume's directory across reboots and renames.
@@ -43,6 +42,8 @@ struct Inode {
 pub enum DirectoryFault {
     #[error("its directory is gone")]
     Gone,
+    #[error("its directory is there, but the file volume.json beside it is missing or damaged")]
+    NoRecord,
     #[error("the disk that belongs on its directory is not mounted")]
     Unmounted,
     #[error("another directory has taken the place of its own")]
@@ -128,7 +129,10 @@ impl ContainerRuntime {
     /// directory is fine but not recorded yet, which [`Self::mark_volume`] does.
     pub fn check_volume_directory(&self, name: &str) -> Result<bool, DirectoryFault> {
         let dir = self.place(name)?;
-        let volume: Volume = files::read_record(&dir.join(RECORD))?.ok_or(DirectoryFault::Gone)?;
+        let Some(volume) = read_record(&dir.join(RECORD))? else {
+            let has_files = dir.join(CONTENT).exists();
+            return Err(if has_files { DirectoryFault::NoRecord } else { DirectoryFault::Gone });
+        };
         if !volume.options.is_empty() {
             return Ok(true);
         }
