@@ -9,7 +9,8 @@ use types::limits::{BEAT_PERIOD_MAX, SUSPICION_PERIOD};
 use types::loss_bound::{self, Outage};
 use types::volume_policy::WORD;
 use types::{
-    ArrivalKind, LossGuard, NodeId, ReplicaReport, ReplicaState, TaskState, Volume, VolumePhase,
+    ArrivalKind, JobOutcome, LossGuard, NodeId, ReplicaReport, ReplicaState, TaskState, Volume,
+    VolumePhase,
 };
 
 use crate::group::{Group, is_in_use, tasks};
@@ -114,6 +115,13 @@ pub(crate) fn decide(input: Input<'_>, group: &mut Group) {
         moves::arrive(input, volume, node, ArrivalKind::Failover);
         if let Some(arrival) = &mut volume.arrival {
             (arrival.copy_of, arrival.loss) = (copy.copy_of, loss);
+        }
+        if let Some(blocks) = copy.scrub.map(|scrub| scrub.damaged_blocks).filter(|n| *n > 0) {
+            let warning = format!(
+                "failed over to a copy with {blocks} damaged blocks: check the data, or restore a \
+                 backup"
+            );
+            volume.outcome = Some(JobOutcome::new(input.view.index() + 1, Err(warning)));
         }
     }
 }

@@ -72,6 +72,9 @@ fn a_damaged_copy_is_not_promoted_automatically() {
     let volume = scene.settle();
     assert_eq!(volume.generation, 1);
     assert!(status(scene.input(), &volume)[0].contains("on c is damaged"));
+    scene.edit(|volume| volume.accepts_loss = true);
+    let volume = scene.settle();
+    assert!(status(scene.input(), &volume).concat().contains("a copy with 1 damaged blocks"));
 }
 
 #[test]

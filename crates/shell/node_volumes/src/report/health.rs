@@ -9,7 +9,7 @@ use std::sync::Arc;
 use base::Millis;
 use ports::volumes::Directory;
 use runtime::DirectoryFault;
-use types::{ReplicaState, Volume, VolumeId, VolumePhase};
+use types::{ReplicaState, Volume, VolumeId, VolumePhase, loss_bound};
 
 use crate::slot::Slot;
 use crate::{Node, lock, now};
@@ -87,10 +87,7 @@ impl Node {
             return None;
         }
         // One bad sector is no reason to stop a task that has nowhere else to go.
-        let read_failed_at = slot.status().read_failed_at;
-        if read_failed_at.is_some_and(|at| now().0 < at.0 + READ_FAILURE_LASTS.0)
-            && volume.is_some_and(|volume| self.is_replicating(&volume))
-        {
+        if volume.is_some_and(|volume| self.is_replicating(&volume) && can_escape(slot, &volume)) {
             return Some(DirectoryFault::Failing(std::io::Error::other("a file cannot be read")));
         }
         checked.err().filter(|fault| self.is_failure(slot, fault))
@@ -128,6 +125,15 @@ impl Node {
             target.display()
         ))
     }
+}
+
+/// `true` if a read has failed recently, at a time when the copy was fresh enough for a failover.
+fn can_escape(slot: &Slot, volume: &Volume) -> bool {
+    let status = slot.status();
+    let late = loss_bound::late_after(volume.policy().max_loss);
+    status.read_failed_at.zip(status.copied_at).is_some_and(|(failed, copied)| {
+        now().0 < failed.0 + READ_FAILURE_LASTS.0 && failed.0 <= copied.0 + late.0
+    })
 }
 
 fn record(slot: &Slot) -> Option<Volume> {
