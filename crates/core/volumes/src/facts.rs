@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use base::Millis;
 use types::limits::SUSPICION_PERIOD;
 use types::volume_policy::WORD;
-use types::{LocalVolume, NodeId, NodeVolumes, ReplicaReport, ReplicaState, Volume, VolumeId};
+use types::{
+    LocalVolume, NodeId, NodeVolumes, ReplicaReport, ReplicaState, Volume, VolumeId, VolumePhase,
+};
 
 use crate::Input;
 
@@ -102,6 +104,20 @@ impl<'a> Input<'a> {
 
     pub(crate) fn lacks_data(self, volume: &Volume) -> bool {
         self.home_report(volume).is_some_and(|report| report.volumes.lacks_data(volume))
+            || self.newer_copy(volume).is_some()
+    }
+
+    /// A node whose copy proves that the volume changed its primary after the cluster backup that
+    /// this record was restored from. The recorded primary's data is then out of date.
+    pub(crate) fn newer_copy(self, volume: &Volume) -> Option<NodeId> {
+        let restored = self.view.restoration()?;
+        if !restored.is_recent(self.now) && volume.phase != VolumePhase::Missing {
+            return None;
+        }
+        let is_newer = |one: &ReplicaReport| {
+            one.state == ReplicaState::Whole && one.generation > volume.generation
+        };
+        self.replicas(volume).find(|(_, one)| is_newer(one)).map(|(node, _)| node)
     }
 
     /// `true` if the home acts on this very record.

@@ -151,14 +151,22 @@ pub(crate) fn refuge(input: Input<'_>, group: &Group) -> Result<NodeId, &'static
 }
 
 /// The newest whole copy, also on a node that is the holder no more.
-fn best_copy<'a>(input: Input<'a>, volume: &Volume) -> Option<(NodeId, &'a ReplicaReport)> {
+pub(crate) fn best_copy<'a>(
+    input: Input<'a>,
+    volume: &Volume,
+) -> Option<(NodeId, &'a ReplicaReport)> {
     let whole = input
         .replicas(volume)
         .filter(|(node, one)| one.state == ReplicaState::Whole && !input.is_lost(*node));
+    let is_record_current = input.newer_copy(volume).is_none();
     whole.max_by_key(|(node, one)| {
         let is_holder = Some(*node) == volume.holder;
         // Any node can claim a higher generation, so an up-to-date standby comes first.
-        (is_holder && one.generation >= volume.generation, one.generation, is_holder)
+        (
+            is_record_current && is_holder && one.generation >= volume.generation,
+            one.generation,
+            is_holder,
+        )
     })
 }
 
@@ -189,6 +197,13 @@ pub(crate) fn obstacle(input: Input<'_>, group: &Group) -> Option<String> {
     let mut stranded = group.volumes.iter().filter(|volume| is_stranded(input, volume));
     let of_member = stranded.find_map(|volume| {
         let (name, policy) = (&volume.name, volume.policy());
+        if let Some(node) = input.newer_copy(volume) {
+            let node = input.view.node_name(node);
+            return Some(format!(
+                "{node} has a newer copy of {name}, from a primary that has not come back since \
+                 the cluster was restored"
+            ));
+        }
         let Some(holder) = volume.holder.filter(|_| policy.is_copied) else {
             return Some(format!("{name} has no copy"));
         };

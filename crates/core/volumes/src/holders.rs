@@ -17,6 +17,8 @@ const STEADY: Millis = Millis::from_secs(10);
 
 pub(crate) fn decide(input: Input<'_>, memory: &mut Memory, group: &mut Group) {
     for at in 0..group.volumes.len() {
+        // Promoting a copy from before a restore would undo that restore.
+        group.volumes[at].holder_is_whole &= group.volumes[at].phase != VolumePhase::Replacing;
         let volume = &group.volumes[at];
         // Without its home a copy cannot be made again.
         let Some(home) = volume.home.filter(|home| input.answers(*home) && input.is_open(volume))
@@ -28,7 +30,11 @@ pub(crate) fn decide(input: Input<'_>, memory: &mut Memory, group: &mut Group) {
             set_holder(&mut group.volumes[at], holder);
         }
         let volume = &mut group.volumes[at];
+        let has_synced =
+            input.replica(volume, volume.home).is_some_and(|one| one.copy_age.is_some());
         volume.holder_is_whole |= input.is_known_to_home(volume)
+            && has_synced
+            && volume.phase != VolumePhase::Replacing
             && input.state(volume, volume.holder) == Some(ReplicaState::Whole);
         volume.was_copied |= volume.holder_is_whole;
     }

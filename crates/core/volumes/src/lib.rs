@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 use base::{Millis, Timestamp};
 use state::{Author, Change, ChangeSet, Snapshot};
-use types::{NodeId, Scrub, Volume, VolumeId, limits};
+use types::{NodeId, Scrub, Volume, VolumeId, VolumePhase, limits};
 
 pub use facts::{CONFIRMATION_MAX, Facts, NodeReport};
 pub use group::group_of;
@@ -69,6 +69,10 @@ pub fn decide(input: Input<'_>, memory: &mut Memory) -> Vec<ChangeSet> {
             jobs::decide(input, &mut group);
             holders::decide(input, memory, &mut group);
             group.volumes.iter_mut().for_each(|volume| guard::decide(input, volume));
+        } else if input.view.is_settling(input.now) {
+            // This has to be stored before the first task is created.
+            let outdated = group.volumes.iter_mut().filter(|one| input.newer_copy(one).is_some());
+            outdated.for_each(|volume| volume.phase = VolumePhase::Missing);
         }
         let changes: Vec<Change> =
             group.volumes.into_iter().filter_map(|volume| change(input, volume)).collect();

@@ -95,7 +95,7 @@ fn of_stranded(input: Input<'_>, volume: &Volume, group: &Group) -> String {
     let has_backup = volume.backup_done.is_some() && volume.policy().backup.is_some();
     match failover::obstacle(input, group) {
         // Without a copy, accepting the loss would start the task with an empty volume.
-        Some(why) if has_backup && !volume.holder_is_whole => format!(
+        Some(why) if has_backup && failover::best_copy(input, volume).is_none() => format!(
             "{cause} and {why}: bring {lost} back, or run `shoal volume restore {}`",
             volume.name
         ),

@@ -108,7 +108,7 @@ impl Scene {
         assert_eq!(scene.settle().holder, Some(node_id("c")));
         scene.has("c", ReplicaState::Whole);
         assert!(!scene.settle().holder_is_whole, "the home does not know its holder yet");
-        scene.has("a", ReplicaState::Open);
+        scene.has("a", ReplicaState::Open).copy_age = Some(Millis(25_000));
         assert!(scene.settle().holder_is_whole);
         scene
     }

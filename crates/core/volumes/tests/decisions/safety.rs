@@ -84,7 +84,7 @@ fn a_lost_standby_is_replaced_after_max_loss_and_its_copy_outlasts_the_next_ones
     scene.set_down("c");
     assert_eq!(scene.pass(&mut memory, 29, &["a", "b"]).holder, Some(node_id("c")));
     assert_eq!(scene.pass(&mut memory, 1, &["a", "b"]).holder, Some(node_id("b")));
-    scene.has("a", ReplicaState::Open);
+    scene.has("a", ReplicaState::Open).copy_age = Some(Millis::ZERO);
     scene.has("b", ReplicaState::Whole).scrub = Some(Scrub::default());
     let volume = scene.settle();
     scene.has("c", ReplicaState::Whole);
@@ -205,4 +205,31 @@ fn a_volumes_own_labels_forbid_scaling() {
         assert_eq!(scene.view.check_scaling(service, &scaled).is_ok(), is_allowed);
         assert_eq!(scene.view.node_with_data_of(service), Some(node_id("a")));
     }
+}
+
+#[test]
+fn a_copy_from_before_a_restore_does_not_count() {
+    let mut scene = Scene::copied();
+    scene.edit(|volume| volume.phase = VolumePhase::Replacing);
+    scene.settle();
+    scene.edit(|volume| volume.phase = VolumePhase::Open);
+    scene.has("a", ReplicaState::Open);
+    assert!(!scene.settle().holder_is_whole);
+    scene.has("a", ReplicaState::Open).copy_age = Some(Millis::ZERO);
+    assert!(scene.settle().holder_is_whole);
+}
+
+#[test]
+fn a_restored_cluster_does_not_start_on_data_that_a_standby_knows_to_be_old() {
+    let mut scene = Scene::copied();
+    scene.view = scene.view.restored(9, scene.now);
+    scene.has("b", ReplicaState::Whole).generation = 2;
+    assert_eq!(scene.settle().phase, VolumePhase::Missing);
+    scene.now = scene.now + Millis::from_secs(7 * 3_600);
+    let volume = scene.settle();
+    assert!(status(scene.input(), &volume)[0].contains("b has a newer copy"));
+    scene.edit(|volume| volume.accepts_loss = true);
+    scene.has("a", ReplicaState::Open);
+    let volume = scene.settle();
+    assert_eq!((volume.home, volume.generation), (Some(node_id("b")), 3));
 }
