@@ -20,6 +20,8 @@ use crate::instance::{Instance, id_source};
 /// Threads of the runtime at most; the managers' log has its own.
 const WORKERS_MAX: usize = 4;
 const THREADS_BLOCKING_MAX: usize = 64;
+/// A backup on a share that hangs must not keep the daemon from exiting.
+const BLOCKING_WORK_LIMIT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// Runs the daemon until it is told to stop.
 pub(crate) fn main(args: &DaemonArgs) -> Result<()> {
@@ -39,7 +41,9 @@ pub(crate) fn main(args: &DaemonArgs) -> Result<()> {
         .enable_all()
         .build()
         .context("cannot start the runtime")?;
-    runtime.block_on(run(config, kept))
+    let result = runtime.block_on(run(config, kept));
+    runtime.shutdown_timeout(BLOCKING_WORK_LIMIT);
+    result
 }
 
 async fn run(mut config: Config, kept: api::KeptSocket) -> Result<()> {

@@ -502,6 +502,7 @@ impl Node {
         active.member.as_ref().map_or(Ok(()), |member| check_leave(member, force))?;
         let permit = checks::check_log(&self.dir, force)?;
         if let Some(member) = &active.member {
+            self.sync_volumes_before_stop().await;
             member.keeper.abort();
             self.release_guests().await;
             if member.manager.is_some() {

@@ -10,7 +10,6 @@ use std::time::Duration;
 use base::Millis;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
-use types::limits::SUSPICION_PERIOD;
 
 use crate::slot::Slot;
 use crate::{Node, lock, now};
@@ -19,6 +18,8 @@ use crate::{Node, lock, now};
 const PAUSE_LIMIT: Duration = Duration::from_secs(1);
 /// Well within the 90 s that systemd gives a service to stop.
 const SYNC_LIMIT: Duration = Duration::from_secs(30);
+/// A standby that is silent for longer is probably down, or is being shut down too.
+const SILENCE_LIMIT: Millis = Millis::from_secs(10);
 const POLL_PERIOD: Duration = Duration::from_millis(10);
 
 pub(crate) async fn sync_before_stop(
@@ -58,7 +59,7 @@ impl Node {
             volume.home == Some(self.id) && volume.is_leased() && volume.holder_is_whole
         });
         let answered = self.answers.borrow().get(&slot.id).map(|answer| answer.asked);
-        let is_recent = |at: Millis| now().0 < at.0 + SUSPICION_PERIOD.0;
+        let is_recent = |at: Millis| now().0 < at.0 + SILENCE_LIMIT.0;
         is_primary && answered.is_some_and(is_recent) && slot.status().failure.is_none()
     }
 }
