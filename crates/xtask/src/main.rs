@@ -80,7 +80,7 @@ fn run(chore: &Chore) -> Result<()> {
         Chore::Docs { check } => docs::run(&root, Mode::of(*check)),
         Chore::Test(options) => programs::run(&root, options),
         Chore::Mutants { only, volumes } => {
-            mutants::run(&root, only.as_deref().unwrap_or_default(), volumes)
+            mutants::run(&root, only.as_deref().unwrap_or_default(), *volumes)
         }
         Chore::Package => package::run(&root),
         Chore::Bench { args } => bench(&root, args),
