@@ -52,7 +52,18 @@ pub async fn schedule_cluster_backup(turn: &Turn, backup: ClusterBackup) -> Resu
     parse_key(&backup.key.0)?;
     let mut backup = ClusterBackup { configured: turn.api.now(), ..backup };
     backup.attempts.last = backup.configured;
-    with_files(&turn.view, &backup, |files| files.claim()).await?;
+    let previous = settings_of(&turn.view)?.backup.as_deref().filter(|previous| {
+        previous.target.trim_end_matches('/') == backup.target.trim_end_matches('/')
+    });
+    match previous {
+        // Changing the schedule must not accept a share that is not mounted just now.
+        Some(previous) => {
+            with_files(&turn.view, &backup, Files::check_claimed).await?;
+            backup.done = previous.done;
+            backup.file.clone_from(&previous.file);
+        }
+        None => with_files(&turn.view, &backup, Files::claim).await?,
+    }
     turn.set_cluster_backup(Some(backup.clone())).await?;
     let hint =
         "the schedule is set, and the backup is tried again: see `shoal swarm backup --status`";

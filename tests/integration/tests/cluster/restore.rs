@@ -195,6 +195,8 @@ fn a_scheduled_backup_shows_its_failures_and_brings_the_cluster_back_on_an_empty
         Ok(shoal(first, "swarm backup --status").failure()?.contains("mount the share"))
     })
     .unwrap();
+    let changed = shoal(first, &format!("{schedule} {}", share.display())).failure().unwrap();
+    assert!(changed.contains("mount the share"), "{changed}");
     assert!(!share.exists());
     std::fs::rename(&away, &share).unwrap();
     wait_until("the retry", LONG, || shoal(first, "swarm backup --status").ok().map(|_| true))

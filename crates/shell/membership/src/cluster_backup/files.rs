@@ -43,23 +43,28 @@ impl Files {
         self.target.put(&self.marker(), b"Shoal writes cluster backups here.\n".to_vec())
     }
 
+    pub(super) fn check_claimed(&self) -> io::Result<()> {
+        match self.target.get(&self.marker(), None) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Err(io::Error::other(format!(
+                    "{} lacks {}: mount the share on every manager. To use it as it is, run `shoal \
+                 swarm backup --schedule off`, and then set the schedule again",
+                    self.target.name(),
+                    self.marker()
+                )))
+            }
+            marker => marker.map(drop),
+        }
+    }
+
     pub(super) fn write(
         &self,
         file: Vec<u8>,
         key: &DataKey,
         now: Timestamp,
     ) -> io::Result<Written> {
+        self.check_claimed()?;
         let place = self.target.name();
-        match self.target.get(&self.marker(), None) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(io::Error::other(format!(
-                    "{place} lacks {}: mount the share on every manager, or run `shoal swarm \
-                     backup --schedule` again to use it as it is",
-                    self.marker()
-                )));
-            }
-            marker => marker?,
-        };
         let (year, month, day, hour, minute, second, _) = now.civil();
         let stem = &self.stem;
         let name =

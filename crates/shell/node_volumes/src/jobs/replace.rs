@@ -104,7 +104,11 @@ impl Work {
         if !self.is_replaced(member) {
             duty.check()?;
             let mark = member.present_mark().ok_or(io::ErrorKind::Interrupted)?;
-            let mut volume = duty.own_folder()?.unwrap_or_else(|| {
+            // The record of a lost volume may be damaged too.
+            let present = duty
+                .own_folder()
+                .or_else(|error| member.is_rescued().then_some(None).ok_or(error))?;
+            let mut volume = present.unwrap_or_else(|| {
                 let mut volume = new_volume(member.name());
                 volume.labels.clone_from(&member.order.volume.labels);
                 volume
