@@ -162,9 +162,7 @@ impl Work {
             VolumeAction::Restore { at, name: Some(name) } => {
                 self.blocking(move |work| Ok(vec![work.restore_as(at, &name)])).await
             }
-            VolumeAction::Use { kept } => {
-                self.blocking(move |work| Ok(vec![work.use_retained(&kept)])).await
-            }
+            VolumeAction::Use { .. } => self.blocking(Self::use_retained).await,
         }
     }
 

@@ -101,11 +101,17 @@ fn a_group_is_backed_up_and_restored_at_one_moment_and_only_in_its_own_repositor
     assert!(said.contains("B); the data before is kept") && said.lines().count() == 2, "{said}");
     assert_eq!(starts(&lab, 2)[1], saved.to_string());
 
+    let retained =
+        said.lines().next().unwrap().split([' ', ';']).find(|word| word.contains(".kept-"));
+    assert_eq!(run(manager, &format!("volume use {}", retained.unwrap())).lines().count(), 2);
+    let resumed: usize = starts(&lab, 3)[2].parse().unwrap();
+    assert!(resumed > saved && count(worker, "data") >= resumed);
+
     // One disk is lost: the other volume goes back to the same moment, in one command.
     fs::rename(worker.data_dir().join("volumes/data"), lab.folder().join("gone")).unwrap();
     wait_for_status(manager, "its data is missing");
     run(manager, "volume restore data");
-    assert_eq!(starts(&lab, 3)[2], saved.to_string());
+    assert_eq!(starts(&lab, 4)[3], saved.to_string());
     assert!(count(worker, "data") >= saved);
 }
 

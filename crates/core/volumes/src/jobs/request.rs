@@ -77,6 +77,13 @@ pub fn request_job(
         if member.phase == VolumePhase::Replacing {
             member.phase = VolumePhase::Missing;
         }
+        if let VolumeAction::Use { kept } = action
+            && member.id != volume.id
+        {
+            let kept = retained_together(input, member, kept).ok_or(JobRefusal::NotReady)?;
+            member.job = Some(VolumeJob { action: VolumeAction::Use { kept }, ..job.clone() });
+            continue;
+        }
         member.job =
             Some(VolumeJob { is_rescue: is_stranded && job.fetches_first(), ..job.clone() });
     }
@@ -110,6 +117,12 @@ fn choose_node(
 fn joins(input: Input<'_>, job: &VolumeJob, volume: &Volume, other: &Volume) -> bool {
     let is_stranded = failover::is_stranded(input, other);
     let is_here = other.home == Some(job.node);
+    if let VolumeAction::Use { kept } = &job.action {
+        return other.id != volume.id
+            && is_here
+            && !is_stranded
+            && retained_together(input, other, kept).is_some();
+    }
     other.id != volume.id
         && other.policy().backup.is_some()
         && match job.action {
@@ -123,4 +136,26 @@ fn joins(input: Input<'_>, job: &VolumeJob, volume: &Volume, other: &Volume) -> 
             }
             VolumeAction::Restore { .. } | VolumeAction::Use { .. } | VolumeAction::Prune => false,
         }
+}
+
+/// The retained data of `volume` that the same restore, failover or move put aside as `kept`.
+fn retained_together(input: Input<'_>, volume: &Volume, kept: &str) -> Option<String> {
+    /// The volumes of a task are renamed one after the other.
+    const APART_MS_MAX: u64 = 10_000;
+    let (_, wanted) = parse_retained(kept)?;
+    let locals = input.report(volume.home?)?.volumes.local.iter().filter(|one| one.kept.is_some());
+    let versions = locals.filter_map(|local| {
+        let (_, time) = parse_retained(&local.name).filter(|(name, _)| *name == volume.name)?;
+        Some((time.abs_diff(wanted), &local.name))
+    });
+    versions.min().filter(|(apart, _)| *apart <= APART_MS_MAX).map(|(_, name)| name.clone())
+}
+
+/// Splits `NAME.kept-YYYYMMDD-HHMMSS` into the name and milliseconds since 1970.
+fn parse_retained(name: &str) -> Option<(&str, u64)> {
+    let (name, time) = name.rsplit_once(".kept-")?;
+    let [year, month, day, hour, minute, second] =
+        [0..4, 4..6, 6..8, 9..11, 11..13, 13..15].map(|part| time.get(part).unwrap_or_default());
+    let text = format!("{year}-{month}-{day}T{hour}:{minute}:{second}Z");
+    Some((name, base::time::parse_rfc3339_ns(&text)? / 1_000_000))
 }

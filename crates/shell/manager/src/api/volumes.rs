@@ -174,7 +174,7 @@ impl Turn {
     }
 
     /// Exchanges a volume's data with kept data, on the node that has that.
-    pub async fn use_volume(&self, kept: &str) -> Result<String, Fault> {
+    pub async fn use_volume(&self, kept: &str, is_alone: bool) -> Result<String, Fault> {
         let node = self.api.with_volumes(|input| {
             input
                 .view
@@ -193,7 +193,7 @@ impl Turn {
             self.move_volume(name, &node).await?;
         }
         let action = VolumeAction::Use { kept: kept.to_owned() };
-        self.run_volume_job(name, &JobRequest::new(action)).await
+        self.run_volume_job(name, &JobRequest { is_alone, ..JobRequest::new(action) }).await
     }
 
     /// The keys with which this manager can read a volume's backups while its node is down.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use base::Timestamp;
 use runtime::{Volume, VolumeMark};
-use types::VolumePhase;
+use types::{VolumeAction, VolumePhase};
 
 use super::restore::Fetched;
 use super::{Member, Results, Work};
@@ -83,17 +83,32 @@ impl Work {
         Ok(messages?.into_iter().map(Ok).collect())
     }
 
-    pub(super) fn use_retained(&self, kept: &str) -> io::Result<String> {
-        let member = self.first();
-        let node = &member.duty.node;
-        if !self.is_replaced(member) {
-            if node.local(kept)?.is_none_or(|one| one.kept.is_none() || !one.options.is_empty()) {
-                return Err(io::Error::other(format!("{kept} is no kept data on this node")));
+    pub(super) fn use_retained(&self) -> io::Result<Results> {
+        let node = &self.first().duty.node;
+        let mut sources = Vec::new();
+        for member in &self.members {
+            let action = member.order.volume.job.as_ref().map(|job| &job.action);
+            let Some(VolumeAction::Use { kept }) = action else {
+                return Err(io::ErrorKind::InvalidInput.into());
+            };
+            if !self.is_replaced(member) {
+                if node.local(kept)?.is_none_or(|one| one.kept.is_none() || !one.options.is_empty())
+                {
+                    return Err(io::Error::other(format!("{kept} is no kept data on this node")));
+                }
+                node.runtime.check_volume_idle(kept)?;
             }
-            node.runtime.check_volume_idle(kept)?;
+            sources.push((member, kept));
         }
-        let before = self.swap(member, &node.runtime.volumes_dir().join(kept), kept)?;
-        Ok(describe(member.name(), kept, before.as_deref()))
+        let mut replaced = Vec::new();
+        let mut results = Results::new();
+        for (member, kept) in sources {
+            let swapped = self.swap(member, &node.runtime.volumes_dir().join(kept), kept);
+            let before = swapped.inspect_err(|_| self.undo(&replaced))?;
+            results.push(Ok(describe(member.name(), kept, before.as_deref())));
+            replaced.push((member, before));
+        }
+        Ok(results)
     }
 
     /// Replaces the member's data unless this job has done so already.

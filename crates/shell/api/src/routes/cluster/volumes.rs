@@ -35,7 +35,8 @@ pub(crate) async fn start(turn: Turn, request: ApiRequest) -> Answer {
 }
 
 pub(crate) async fn use_kept(turn: Turn, request: ApiRequest) -> Answer {
-    said(turn.use_volume(&request.parameter).await)
+    let is_alone = request.query.strict_flag("only")?;
+    said(turn.use_volume(&request.parameter, is_alone).await)
 }
 
 pub(crate) async fn backup(turn: Turn, request: ApiRequest) -> Answer {

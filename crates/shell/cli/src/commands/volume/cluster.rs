@@ -34,7 +34,12 @@ pub(crate) enum Command {
         volume: String,
     },
     /// Put kept data in the place of its volume, whose present data is kept in turn
+    ///
+    /// The other volumes of its task also get the data that was kept at the same time.
     Use {
+        /// Leave the other volumes of its task as they are
+        #[arg(long)]
+        only: bool,
         #[arg(value_name = "VOLUME.kept-TIME")]
         kept: String,
     },
@@ -89,7 +94,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::Start { volume, accept_loss } => {
             (volume, format!("start?accept-loss={accept_loss}"))
         }
-        Command::Use { kept } => (kept, "use".into()),
+        Command::Use { kept, only } => (kept, format!("use?only={only}")),
         Command::Backup { volume, new_repository } => {
             (volume, format!("backup?new-repository={new_repository}"))
         }
