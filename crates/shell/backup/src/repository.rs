@@ -18,6 +18,7 @@ pub struct Repository {
     pub(crate) target: Arc<Target>,
     pub(crate) key: Arc<Key>,
     id: Option<String>,
+    has_key_file: bool,
 }
 
 /// The files of one directory of a repository.
@@ -33,14 +34,16 @@ impl Repository {
     /// `NotFound` where there is no repository.
     pub fn open(target: Target, password: &str) -> io::Result<Self> {
         let config = target.get(CONFIG, None)?;
-        let key = find_key(&target, password)?.or_else(|| {
+        let found = find_key(&target, password)?;
+        let has_key_file = found.is_some();
+        let key = found.or_else(|| {
             // The key of a repository that Shoal created follows from the password, so a damaged
             // key file does not lock us out.
             Some(Key::derive(password, &target.name())).filter(|key| key.open(&config).is_ok())
         });
         let key = key.ok_or_else(|| other_password(&target))?;
         let id = read_id(&target, &key, &config)?;
-        Ok(Self { target: Arc::new(target), key: Arc::new(key), id })
+        Ok(Self { target: Arc::new(target), key: Arc::new(key), id, has_key_file })
     }
 
     /// Also replaces a damaged configuration, which gives the repository a new ID.
@@ -81,7 +84,16 @@ impl Repository {
                 key
             }
         };
-        Ok(Self { target: Arc::new(target), key: Arc::new(key), id: None })
+        Ok(Self { target: Arc::new(target), key: Arc::new(key), id: None, has_key_file: true })
+    }
+
+    /// Writes a key file if none opens with the password, because restic needs one.
+    pub fn repair_key_file(&self, password: &str) -> io::Result<()> {
+        if self.has_key_file {
+            return Ok(());
+        }
+        let file = self.key.wrap(password)?;
+        self.target.put(&format!("{KEYS}/{}", Id::of(&file)), file)
     }
 
     /// The ID that the repository had when it was opened; `None` if its configuration is damaged.

@@ -230,9 +230,11 @@ fn a_repository_is_read_without_its_index_key_file_and_configuration() {
     place.sh("truncate -s 9 repo/index/*");
     place.check_restores(&snapshot);
     place.forget_and_prune(&[]).unwrap();
-    place.sh("restic check --read-data; cp -a repo/keys keys; truncate -s 9 repo/keys/*");
+    place.sh("restic check --read-data; truncate -s 9 repo/keys/*");
     assert_eq!(open().id(), place.1.id());
-    place.sh("cp keys/* repo/keys; : > repo/config");
+    place.sh("rm repo/keys/*");
+    open().repair_key_file("word").unwrap();
+    place.sh("restic snapshots && : > repo/config");
     assert_eq!((open().id(), open().snapshots("data").unwrap().all), (None, vec![snapshot]));
 }
 

@@ -1,8 +1,8 @@
 //! Ends a job, and notes its result in the volume's record.
 
 use types::{
-    BackupState, EmptyStart, Findings, JobOutcome, PruneResult, Volume, VolumeAction, VolumeJob,
-    VolumePhase,
+    BackupState, EmptyStart, Findings, JobOutcome, PruneResult, RepositoryId, Volume, VolumeAction,
+    VolumeJob, VolumePhase,
 };
 
 use super::has_state;
@@ -60,7 +60,12 @@ fn update_state(
 ) {
     let target = volume.policy().backup.map(|backup| backup.target).unwrap_or_default();
     let state = &mut volume.backups;
-    let found = findings.repository.as_ref();
+    // A node of an earlier release reports no repository.
+    let is_unreported = job.action == VolumeAction::Backup
+        && error.is_none()
+        && state.repository_at(&target).is_none();
+    let unknown = is_unreported.then(|| RepositoryId::new(&target, ""));
+    let found = findings.repository.as_ref().or(unknown.as_ref());
     if let Some(found) = found.filter(|found| found.target == target.trim_end_matches('/')) {
         if state.repository.as_ref().is_some_and(|known| known != found) {
             state.latest = None;

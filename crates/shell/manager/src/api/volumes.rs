@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::Timestamp;
 use engine::object::ClusterVolume;
 use ports::volumes::BackupKeys;
 use ports::{Clock, Store};
@@ -89,6 +90,14 @@ impl ClusterApi {
 
 fn shown(input: Input<'_>, volume: &Volume) -> ClusterVolume {
     let policy = volume.policy();
+    // Backups in a previous target cannot be restored.
+    let has_new_target = volume.backups.repository.is_some()
+        && policy
+            .backup
+            .as_ref()
+            .is_some_and(|one| volume.backups.repository_at(&one.target).is_none());
+    let age =
+        |at: Option<Timestamp>| at.filter(|_| !has_new_target).map(|at| input.now.since(at).0);
     ClusterVolume {
         name: volume.name.clone(),
         node: volume.home.map(|node| input.view.node_name(node)).unwrap_or_default(),
@@ -97,8 +106,8 @@ fn shown(input: Input<'_>, volume: &Volume) -> ClusterVolume {
         copy_age_ms: input.copy_age(volume).map(|age| age.0),
         copied: policy.is_copied,
         backup_target: policy.backup.map(|backup| backup.target),
-        backup_age_ms: volume.backup_done.map(|at| input.now.since(at).0),
-        verify_age_ms: volume.backups.verified.map(|at| input.now.since(at).0),
+        backup_age_ms: age(volume.backup_done),
+        verify_age_ms: age(volume.backups.verified),
         size_bytes: input.local(&volume.name, volume.home).and_then(|local| local.size_bytes),
         kept: None,
         status: volumes::status(input, volume).join("; "),

@@ -54,7 +54,12 @@ pub(super) fn open_for(
     access: Access,
     accepts_any: bool,
 ) -> io::Result<Repository> {
-    open(&order.volume, order.backup_keys.as_ref(), access, accepts_any)
+    let keys = order.backup_keys.as_ref();
+    let repository = open(&order.volume, keys, access, accepts_any)?;
+    if let Some(keys) = keys.filter(|_| access == Access::Write) {
+        repository.repair_key_file(&keys.password.0)?;
+    }
+    Ok(repository)
 }
 
 /// Fails with `NotFound` only if there is no repository and none is expected.
