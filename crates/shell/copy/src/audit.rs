@@ -103,7 +103,7 @@ impl Scanner {
         }
     }
 
-    /// After a write that nobody reported, everything is due except files that are known to be damaged.
+    /// After a write that nobody reported, everything is due except the damaged files.
     pub(crate) fn judge_suspects(&mut self) {
         self.audit.damaged.retain(|object| self.objects.contains_key(object));
         for Suspect { object, block, is_file_unchanged } in std::mem::take(&mut self.audit.suspects)

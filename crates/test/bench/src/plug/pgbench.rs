@@ -55,5 +55,9 @@ fn transactions_per_second(host: &Host) -> Result<f64> {
 }
 
 fn pgbench(host: &Host, options: &[&str]) -> Result<String> {
-    host.inside("pgbench", &[&["--host=127.0.0.1", "--username=postgres"], options].concat())?.ok()
+    host.inside(
+        "pgbench",
+        &[&["--host=127.0.0.1", "--username=postgres"], options, &["postgres"]].concat(),
+    )?
+    .ok()
 }
