@@ -65,8 +65,10 @@ struct Collected {
     /// Writes that may end after a freeze without another event.
     unfinished: Vec<(u64, Range<u64>)>,
     truncated: BTreeSet<u64>,
-    /// For each inode, the lowest block from which all extents were dropped.
+    /// For each inode, the lowest offset from which all extents were dropped.
     cuts: BTreeMap<u64, u64>,
+    /// Truncated inodes without a cut, which count as changed everywhere.
+    uncut: BTreeSet<u64>,
     touched: Touched,
 }
 
@@ -79,7 +81,8 @@ enum Event {
     /// The end of a direct read or write.
     DirectEnded(u64, Range<u64>),
     Truncated(u64),
-    /// Extents were dropped from this block on, by a truncation or just from the cache.
+    /// Extents were dropped from this offset on, by a truncation or just from the cache. The
+    /// kernel counts it in blocks, until [`Shared::collect`] converts it.
     Cut(u64, u64),
     Mapped(u64),
     Lost,
@@ -141,11 +144,8 @@ impl Watch {
             && std::fs::read_to_string(ONLINE).is_ok_and(|now| now == shared.processors);
         let mut readers = shared.collect();
         let next = readers.entry(self.number).or_default();
-        for inode in std::mem::take(&mut next.truncated) {
-            // The last block that stays is zeroed in part, and a tiny file has no extents at all.
-            let block = next.cuts.get(&inode).map_or(0, |block| block.saturating_sub(1));
-            next.add(&Event::Written(inode, 0..1));
-            next.add(&Event::Written(inode, block.saturating_mul(shared.block_bytes)..u64::MAX));
+        for inode in std::mem::take(&mut next.uncut) {
+            next.add(&Event::Written(inode, 0..u64::MAX));
         }
         let Collected { changes, unfinished, touched, .. } = std::mem::take(next);
         next.touched = touched;
@@ -199,7 +199,13 @@ impl Shared {
         let mut readers = self.readers.lock().unwrap_or_else(PoisonError::into_inner);
         let mut tell = |event: Event| readers.values_mut().for_each(|one| one.add(&event));
         let mut direct = self.direct.lock().unwrap_or_else(PoisonError::into_inner);
-        self.trace.drain(&mut |event| direct.filter(event, &mut tell));
+        self.trace.drain(&mut |event| match event {
+            // The last block that stays is zeroed in part.
+            Event::Cut(inode, block) => {
+                tell(Event::Cut(inode, block.saturating_sub(1).saturating_mul(self.block_bytes)));
+            }
+            other => direct.filter(other, &mut tell),
+        });
         direct.finish_drain(&mut tell);
         self.names.get().into_iter().flatten().for_each(|names| names.drain(&mut tell));
         self.rings.iter().for_each(|ring| ring.drain(self.device, &mut tell));
@@ -221,6 +227,17 @@ impl Collected {
         }
     }
 
+    fn add_truncation(&mut self, inode: u64) {
+        let Some(&offset) = self.cuts.get(&inode) else {
+            self.uncut.insert(inode);
+            return;
+        };
+        self.uncut.remove(&inode);
+        // An earlier truncation of a tiny file, which has no extents, may have had no cut.
+        self.add_write(Event::Written(inode, 0..1));
+        self.add_write(Event::Written(inode, offset..u64::MAX));
+    }
+
     fn add_write(&mut self, event: Event) {
         let Some(all) = &mut self.changes.ranges else { return };
         match event {
@@ -232,11 +249,18 @@ impl Collected {
                 self.unfinished.push((inode, range.clone()));
                 self.add_write(Event::Written(inode, range));
             }
-            Event::Truncated(inode) => self.count += usize::from(self.truncated.insert(inode)),
-            Event::Cut(inode, block) => {
+            // The two events of a truncation can be read in either order.
+            Event::Truncated(inode) => {
+                self.count += usize::from(self.truncated.insert(inode));
+                self.add_truncation(inode);
+            }
+            Event::Cut(inode, offset) => {
                 let known = self.cuts.len();
-                self.cuts.entry(inode).and_modify(|at| *at = block.min(*at)).or_insert(block);
+                self.cuts.entry(inode).and_modify(|at| *at = offset.min(*at)).or_insert(offset);
                 self.count += self.cuts.len() - known;
+                if self.truncated.contains(&inode) {
+                    self.add_truncation(inode);
+                }
             }
             Event::Written(inode, range) => {
                 let ranges = all.entry(inode).or_default();
