@@ -96,13 +96,24 @@ pub struct Head {
     /// The IDs of all volumes that have to commit this sync together.
     #[prost(string, repeated, tag = "13")]
     pub group: Vec<String>,
+    /// The number of syncs with changes that the primary's directory has recorded on its own disk.
+    #[prost(uint64, tag = "14")]
+    pub progress: u64,
 }
 
 impl Head {
     /// The fields that stay the same for all syncs of a stream.
     #[must_use]
     pub fn volume(&self) -> Self {
-        Self { seed: 0, round: 0, moment_ms: 0, group_sync: 0, group: Vec::new(), ..self.clone() }
+        Self {
+            seed: 0,
+            round: 0,
+            moment_ms: 0,
+            group_sync: 0,
+            group: Vec::new(),
+            progress: 0,
+            ..self.clone()
+        }
     }
 }
 

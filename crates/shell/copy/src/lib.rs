@@ -11,6 +11,7 @@ pub mod frame;
 mod group;
 mod patch;
 mod probe;
+mod progress;
 mod receive;
 mod replica;
 mod round;

@@ -175,7 +175,8 @@ impl Replica {
     }
 
     /// Fails if the primary's directory is no longer the one that this copy was made of, although
-    /// no failover, move or restore explains it. Its disk is probably not mounted.
+    /// no failover, move or restore explains it. Its disk is probably not mounted, or has been
+    /// rolled back to a snapshot.
     pub fn check_same_directory(&self, head: &Head, tree: Option<&Tree>) -> io::Result<()> {
         let own = self.head();
         let is_explained = (own.generation, own.replaced_by) != (head.generation, head.replaced_by);
@@ -183,7 +184,8 @@ impl Replica {
             (0, _) | (_, 0) => tree.is_some_and(|tree| tree.root() != self.state.tree.root()),
             (own, theirs) => own != theirs,
         };
-        if own.round > 0 && differs && !is_explained {
+        let is_older = head.is_extended && head.progress < own.progress;
+        if own.round > 0 && (differs || is_older) && !is_explained {
             return Err(io::Error::other(OtherDirectory));
         }
         Ok(())

@@ -16,7 +16,7 @@ use crate::frame::{Data, Frame, Head, Offer, Patch, State};
 use crate::round::now;
 use crate::verify::Verification;
 use crate::walk::identity;
-use crate::{GroupError, Round, Scanner, Tree, Writers, bad, round_together};
+use crate::{GroupError, Round, Scanner, Tree, Writers, bad, progress, round_together};
 
 /// It outlives its streams, so that a new stream can resume without reading everything.
 #[derive(Debug)]
@@ -59,6 +59,7 @@ impl Sender {
         }
         let seed = self.scanner.seed;
         self.head = Head { seed, round: self.head.round, is_extended: true, directory, ..volume };
+        self.head.progress = progress::read(&self.scanner.folder);
         self.base = None;
         let (offer, is_extended) = match ask(link, &Frame::Rounds(self.head.clone()))? {
             Frame::Offer(offer) => (offer, true),
@@ -137,7 +138,8 @@ pub fn sync_together<L: Read + Write>(
     links: &mut [&mut L],
     writers: &mut dyn Writers,
 ) -> Result<Vec<Round>, GroupError> {
-    senders.iter_mut().for_each(|sender| sender.is_confirmed = false);
+    let were_confirmed: Vec<bool> =
+        senders.iter_mut().map(|sender| std::mem::take(&mut sender.is_confirmed)).collect();
     let mut scanners: Vec<_> = senders.iter_mut().map(|sender| &mut sender.scanner).collect();
     let rounds = round_together(&mut scanners, writers, &mut |member, id, at, bytes| {
         send(links[member], id, at, bytes)
@@ -148,7 +150,13 @@ pub fn sync_together<L: Read + Write>(
         shared.group = senders.iter().map(|sender| sender.head.id.clone()).collect();
         shared.group_sync = RandomState::new().hash_one(moment.0).max(1);
     }
-    for (member, sender) in senders.iter().enumerate() {
+    for (member, sender) in senders.iter_mut().enumerate() {
+        let is_same_tree =
+            sender.base.as_ref().is_some_and(|base| Arc::ptr_eq(base, &sender.scanner.tree));
+        // Without a confirmed sync, a failed one may have sent the changes.
+        if rounds[member].bytes > 0 || !is_same_tree || !were_confirmed[member] {
+            sender.head.progress = progress::advance(&sender.scanner.folder, sender.head.progress);
+        }
         let head = Head {
             round: sender.head.round + 1,
             moment_ms: shared.moment_ms,

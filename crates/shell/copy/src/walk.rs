@@ -504,7 +504,9 @@ fn attributes(path: &Path) -> io::Result<Vec<Attribute>> {
     };
     let mut all = Vec::new();
     // SELinux's labels belong to the host.
-    for name in names.filter(|name| name != "security.selinux") {
+    for name in
+        names.filter(|name| name != "security.selinux" && name != crate::progress::ATTRIBUTE)
+    {
         all.extend(
             xattr::get(path, &name)?.map(|value| Attribute { name: name.into_vec(), value }),
         );

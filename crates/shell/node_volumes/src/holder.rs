@@ -181,7 +181,7 @@ impl Duty {
         });
         let is_same_volume = !taken.as_ref().is_err_and(is_other_directory);
         if last_copy::check(Deletion::Sync { is_same_volume }).is_err() {
-            self.keep_copy("was the copy from before the primary's directory was replaced")?;
+            self.keep_copy("was the copy before the primary's data was replaced or rolled back")?;
         } else if taken.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
             && !Replica::is_present(&dir)
         {

@@ -286,6 +286,28 @@ fn another_directory_is_refused_unless_a_restore_explains_it() {
 }
 
 #[test]
+fn a_directory_that_was_rolled_back_is_refused() {
+    let mut pair = Pair::filled();
+    let mut stream = pair.connect(1, &[]);
+    pair.sync(&mut stream);
+    let Some(snapshot) = xattr::get(&pair.home, progress::ATTRIBUTE).unwrap_or(None) else {
+        // Only root can set the attribute.
+        return assert!(!nix::unistd::geteuid().is_root());
+    };
+    pair.change((3, 0, 0, 1)).unwrap();
+    pair.sync(&mut stream);
+    stream.close();
+    assert_eq!(pair.sender.scanner.tree().entries[0].attributes, []);
+    pair.sender = Sender::new(pair.home.clone());
+    pair.connect(1, &[]).close();
+    xattr::set(&pair.home, progress::ATTRIBUTE, &snapshot).unwrap();
+    let mut stream = Stream::open(pair.copy_dir(), Checksums::default(), Vec::new());
+    let head = Head { generation: 1, ..Head::default() };
+    assert!(Sender::new(pair.home.clone()).greet(&mut stream.link, head).is_err());
+    assert!(is_other_directory(&stream.close().1));
+}
+
+#[test]
 fn a_group_has_one_moment_after_a_crash_at_any_point_of_the_commit() {
     for committed in 0..=2 {
         let mut pairs = [Pair::filled(), Pair::filled()];

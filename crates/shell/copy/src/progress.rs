@@ -1,0 +1,31 @@
+//! Counts a directory's syncs on the directory itself, so that a rollback can be detected.
+//!
+//! A snapshot of the primary's disk has the same inodes as the original, but an older count. The
+//! count is on disk before the standby commits it, so a crash never makes it look older.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use xattr::FileExt;
+
+/// Containers cannot see this namespace, and listings leave the attribute out.
+pub(crate) const ATTRIBUTE: &str = "trusted.shoal.syncs";
+
+/// Zero if nothing has been counted, or the file system has no extended attributes.
+pub(crate) fn read(directory: &Path) -> u64 {
+    let value = xattr::get_deref(directory, ATTRIBUTE).ok().flatten();
+    value.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_le_bytes)
+}
+
+/// Returns the new count. A disk that is full or has no extended attributes keeps the old count,
+/// because that must not stop replication.
+pub(crate) fn advance(directory: &Path, count: u64) -> u64 {
+    let next = count.saturating_add(1);
+    let write = || -> io::Result<()> {
+        let directory = File::open(directory)?;
+        directory.set_xattr(ATTRIBUTE, &next.to_le_bytes())?;
+        directory.sync_all()
+    };
+    write().map_or(count, |()| next)
+}
