@@ -117,6 +117,8 @@ pub(crate) fn decide(input: Input<'_>, group: &mut Group) {
             (arrival.copy_of, arrival.loss) = (copy.copy_of, loss);
         }
         if let Some(blocks) = copy.scrub.map(|scrub| scrub.damaged_blocks).filter(|n| *n > 0) {
+            // A damaged block may be of any age, so no bound holds.
+            volume.arrival.iter_mut().for_each(|arrival| arrival.loss = None);
             let warning = format!(
                 "failed over to a copy with {blocks} damaged blocks: check the data, or restore a \
                  backup"

@@ -75,6 +75,7 @@ fn a_damaged_copy_is_not_promoted_automatically() {
     scene.edit(|volume| volume.accepts_loss = true);
     let volume = scene.settle();
     assert!(status(scene.input(), &volume).concat().contains("a copy with 1 damaged blocks"));
+    assert_eq!(volume.arrival.unwrap().loss, None);
 }
 
 #[test]
