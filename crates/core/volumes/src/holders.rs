@@ -14,6 +14,7 @@ const PATIENCE: Millis = Millis::from_secs(600);
 /// A better standby has to stay better for this long, because changing costs a full sync. Updates
 /// of other services take a node's resources and ports for a few seconds.
 const STEADY: Millis = Millis::from_secs(10);
+const RIVAL_WAIT: Millis = Millis::from_secs(3);
 
 pub(crate) fn decide(input: Input<'_>, memory: &mut Memory, group: &mut Group) {
     for at in 0..group.volumes.len() {
@@ -51,8 +52,9 @@ fn wanted(
         return None;
     }
     let Some(holder) = volume.holder.and_then(|id| input.view.node(id)) else {
-        return group.choose_holder(input, memory, home);
+        return first_standby(input, memory, group, volume, home);
     };
+    memory.settling_for.remove(&volume.id);
     let has_failed = input.problem(volume, volume.holder).is_some();
     if has_failed {
         memory.shunned.insert((volume.id, holder.id), Millis(input.monotonic.0 + PATIENCE.0));
@@ -69,6 +71,29 @@ fn wanted(
         || is_outdone(input, memory, group, volume, holder);
     // A copy in a bad place is better than none.
     is_unfit.then(|| group.choose_holder(input, memory, home)).flatten().or(volume.holder)
+}
+
+/// Nodes often become available one after the other, so one with drawbacks is chosen only after a
+/// moment. Replacing it later would leave the volume without a copy again.
+fn first_standby(
+    input: Input<'_>,
+    memory: &mut Memory,
+    group: &Group,
+    volume: &Volume,
+    home: NodeId,
+) -> Option<NodeId> {
+    let Some(best) = group.choose_holder(input, memory, home).and_then(|id| input.view.node(id))
+    else {
+        memory.settling_for.remove(&volume.id);
+        return None;
+    };
+    let has_rival =
+        input.view.nodes().any(|node| node.id != home && node.id != best.id && !node.is_lost());
+    if !has_rival || group.drawbacks(input.view, best) == (false, false) {
+        return Some(best.id);
+    }
+    let since = *memory.settling_for.entry(volume.id).or_insert(input.monotonic);
+    (input.since(since) >= RIVAL_WAIT).then_some(best.id)
 }
 
 /// `true` if another node has been free of this standby's drawbacks for a while.

@@ -45,6 +45,8 @@ pub struct Memory {
     sealing: BTreeMap<VolumeId, Millis>,
     /// Since when another node would be a better standby.
     outdone: BTreeMap<VolumeId, Millis>,
+    /// Since when the only candidates for a first standby have had drawbacks.
+    settling_for: BTreeMap<VolumeId, Millis>,
 }
 
 /// Decides the next step of every volume.

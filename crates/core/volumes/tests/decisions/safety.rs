@@ -234,3 +234,16 @@ fn a_restored_cluster_does_not_start_on_data_that_a_standby_knows_to_be_old() {
     let volume = scene.settle();
     assert_eq!((volume.home, volume.generation), (Some(node_id("b")), 3));
 }
+
+#[test]
+fn a_poor_standby_is_chosen_only_if_no_better_node_turns_up_soon() {
+    for (later, standby) in [(["a", "m"], "m"), (["a", "b"], "b")] {
+        let mut scene = Scene::new("node m ready role=manager\nservice db replicas=1", "copies=1");
+        scene.settle();
+        scene.monotonic.0 += 10_000;
+        scene.has("a", ReplicaState::Open);
+        let mut memory = Memory::default();
+        assert_eq!(scene.pass(&mut memory, 2, &["a", "m"]).holder, None);
+        assert_eq!(scene.pass(&mut memory, 2, &later).holder, Some(node_id(standby)));
+    }
+}
