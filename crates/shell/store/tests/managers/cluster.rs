@@ -95,7 +95,11 @@ async fn a_manager_that_is_away_is_dialled_a_few_times_a_second() {
     let mut nodes = cluster.managers(3).await;
     let lost = (leader(&nodes).await + 1) % nodes.len();
     nodes[lost].kill().await;
-    let listener = std::net::TcpListener::bind(nodes[lost].addr).unwrap();
+    let bound = std::sync::OnceLock::new();
+    // The manager's own socket closes a moment after it was killed.
+    let bind = || std::net::TcpListener::bind(nodes[lost].addr).is_ok_and(|l| bound.set(l).is_ok());
+    wait("the port to be free", bind).await;
+    let listener = bound.into_inner().unwrap();
     listener.set_nonblocking(true).unwrap();
     propose(&nodes, "a=1").await;
     let (begun, mut dialled) = (Instant::now(), 0);
