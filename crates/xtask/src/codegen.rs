@@ -15,8 +15,8 @@ use crate::{Mode, settle};
 
 /// Folders of `.proto` files, and of the code that is made of them.
 pub(crate) const TARGETS: [(&str, &str); 2] = [
-    ("proto", "crates/shell/wire/src/generated"),
-    ("proto/buildkit", "crates/shell/buildkit/src/generated"),
+    ("proto", "crates/common/wire/src/generated"),
+    ("proto/buildkit", "crates/images/buildkit/src/generated"),
 ];
 
 pub(crate) fn run(root: &Path, mode: Mode) -> Result<()> {

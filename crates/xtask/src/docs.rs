@@ -1,4 +1,4 @@
-//! The command line reference, generated from the clap definitions of shell/cli.
+//! The command line reference, generated from the clap definitions of clients/cli.
 //!
 //! Owns: where the generated page lies.
 //! Does not know: any command; an example of the cli crate prints the page.

@@ -35,7 +35,7 @@ enum Chore {
         #[arg(long)]
         check: bool,
     },
-    /// Writes the command line reference from the definitions in shell/cli.
+    /// Writes the command line reference from the definitions in clients/cli.
     Docs {
         /// Only says whether the checked-in file is up to date.
         #[arg(long)]

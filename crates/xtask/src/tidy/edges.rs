@@ -120,7 +120,7 @@ impl Rules {
 
     fn breach_of_direction(&self, edge: &Edge<'_>, to: &str) -> Option<String> {
         let everybody =
-            to == "core/base" || (edge.from.starts_with("shell/") && to == "core/types");
+            to == "core/base" || (!edge.from.starts_with("core/") && to == "core/types");
         let for_tests = edge.is_dev && to == "test/testkit";
         let listed = self
             .directions
@@ -197,13 +197,13 @@ mod tests {
 | --- | --- | --- |
 | core/base | – | domain |
 | core/state | core/types | Raft |
-| shell/store | core/state, shell/wire, shell/pki in tests | x |
+| control/store | core/state, common/wire, common/pki in tests | x |
 | test/* | * | – |
 
 <!-- tidy: confined -->
 | Crate | Only in |
 | --- | --- |
-| `openraft` | shell/store |
+| `openraft` | control/store |
 
 <!-- tidy: core dependencies -->
 | Crate | Used in |
@@ -224,10 +224,10 @@ mod tests {
             ("core/state", "testkit", Some("test/testkit"), true),
             ("core/state", "serde", None, false),
             ("core/state", "proptest", None, true),
-            ("shell/store", "types", Some("core/types"), false),
-            ("shell/store", "pki", Some("shell/pki"), true),
-            ("shell/store", "openraft", None, false),
-            ("test/sim", "anything", Some("shell/manager"), false),
+            ("control/store", "types", Some("core/types"), false),
+            ("control/store", "pki", Some("common/pki"), true),
+            ("control/store", "openraft", None, false),
+            ("test/sim", "anything", Some("control/manager"), false),
             ("test/sim", "testkit", Some("test/testkit"), false),
         ] {
             assert_eq!(breach(from, name, to, is_dev), None, "{from} -> {name}");
@@ -237,14 +237,14 @@ mod tests {
     #[test]
     fn other_edges_are_refused() {
         for (from, name, to, is_dev) in [
-            ("core/state", "wire", Some("shell/wire"), false),
+            ("core/state", "wire", Some("common/wire"), false),
             ("core/base", "types", Some("core/types"), false),
-            ("shell/store", "testkit", Some("test/testkit"), false),
-            ("shell/store", "pki", Some("shell/pki"), false),
+            ("control/store", "testkit", Some("test/testkit"), false),
+            ("control/store", "pki", Some("common/pki"), false),
             ("shell/unheard", "state", Some("core/state"), false),
             ("core/state", "tokio", None, false),
             ("core/state", "proptest", None, false),
-            ("shell/manager", "openraft", None, false),
+            ("control/manager", "openraft", None, false),
         ] {
             assert!(breach(from, name, to, is_dev).is_some(), "{from} -> {name}");
         }

@@ -25,7 +25,7 @@ pub(crate) fn check(root: &Path, metadata: &Metadata) -> Result<Vec<Finding>> {
             text.parse().with_context(|| format!("{} is not TOML", path.display()))?;
         let file = relative(root, path);
         used.extend(sections(&table).flat_map(|(_, table)| table.keys().cloned()));
-        let stand_in = path.starts_with(root.join("crates/stand-in"));
+        let stand_in = path.starts_with(root.join("crates/patches"));
         let found = breaches(&table).into_iter();
         // What stands in for a crate has that crate's version.
         let found = found.filter(|text| !(stand_in && text.starts_with("`version.workspace ")));

@@ -194,7 +194,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 const TEST_LINES_MAX: usize = 140;
 /// The only crates that may call into the kernel or C directly.
 const UNSAFE_ALLOWED: &[&str] =
-    &["crates/shell/runtime", "crates/shell/shim", "crates/shell/datapath", "crates/shell/tunnel"];
+    &["crates/containers/runtime", "crates/containers/shim", "crates/network/datapath", "crates/network/tunnel"];
 
 #[cfg(test)]
 mod tests {
@@ -232,8 +232,8 @@ mod tests {
             ("a.rs", "//! D.\nfn f() { g(\"todo!()\") }\n"),
             ("a.rs", "#![allow(dead_code)]\n//! D.\ntrait T { fn f(&self); }\n"),
             ("a.rs", tests.as_str()),
-            ("crates/shell/shim/src/lib.rs", "//! D.\n#![allow(unsafe_code)]\n"),
-            ("crates/shell/wire/src/generated/x.rs", "fn f() { todo!() }\n"),
+            ("crates/containers/shim/src/lib.rs", "//! D.\n#![allow(unsafe_code)]\n"),
+            ("crates/common/wire/src/generated/x.rs", "fn f() { todo!() }\n"),
         ] {
             assert_eq!(texts(path, text), Vec::<String>::new(), "{path} {text}");
         }

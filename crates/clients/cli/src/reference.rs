@@ -14,7 +14,7 @@ use crate::commands::container::Common;
 pub fn markdown(command: &Command) -> String {
     let mut page = String::from(
         "# Command line reference\n\n\
-         Generated from the definitions in `crates/shell/cli` by `cargo xtask docs`; do not \
+         Generated from the definitions in `crates/clients/cli` by `cargo xtask docs`; do not \
          edit.\n\n\
          Exit codes: 0 done, 1 failed, 124 `--wait-timeout` ended first, 125 the command line is \
          wrong. `shoal run` ends with the code of its program, or with 125 when the container \
