@@ -5,7 +5,7 @@
 //! the program has ended and all is told, the connection closes.
 
 use bytes::Bytes;
-use engine::{Stream, frame};
+use docker_api::{Stream, frame};
 use futures::StreamExt;
 use runtime::{Reader, StreamEvent, Writer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -142,7 +142,7 @@ impl Keys {
     /// Names the key that is none.
     pub(crate) fn parse(text: &str) -> Result<Self, Fault> {
         let wrong = |key: &str| Fault::invalid("detachKeys", format!("Unknown character: '{key}'"));
-        let wanted = engine::detach_keys::parse(text).map_err(wrong)?;
+        let wanted = docker_api::detach_keys::parse(text).map_err(wrong)?;
         Ok(Self { wanted, seen: 0 })
     }
 

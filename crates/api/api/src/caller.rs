@@ -11,7 +11,7 @@ use std::ffi::CString;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use engine::{Body, Query, escaped};
+use docker_api::{Body, Query, escaped};
 use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use nix::unistd::{Group, User, getgrouplist};
 use types::{Caller, NodeId, Right, Role, Via};

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use engine::{Answer, Body, Origin, refused};
+use docker_api::{Answer, Body, Origin, refused};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use manager::leader::{
     Forwarded, LEADERS_ASKED_MAX, Whereabouts, leader_away, replaced_meanwhile, unless_replaced,

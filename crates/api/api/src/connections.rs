@@ -14,7 +14,7 @@ use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use engine::Body;
+use docker_api::Body;
 use http::{Request, Response};
 use pki::{ClientAcceptor, ClientFiles};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -85,7 +85,7 @@ impl Server {
             let (server, caller) = (self.clone(), Arc::clone(&caller));
             async move { server.answer(caller, request).await }
         };
-        if let Err(error) = engine::serve(stream, answer).await {
+        if let Err(error) = docker_api::serve(stream, answer).await {
             tracing::debug!(%error, "a caller's connection has ended");
         }
     }
@@ -108,7 +108,7 @@ impl Server {
                         async move { server.answer_leader(request).await }
                     };
                     let stream = PermittedStream { stream, _place: place };
-                    if let Err(error) = engine::serve(stream, answer).await {
+                    if let Err(error) = docker_api::serve(stream, answer).await {
                         tracing::debug!(%error, "a manager's connection has ended");
                     }
                 };

@@ -13,7 +13,7 @@ mod views;
 use std::convert::Infallible;
 
 use access::Object;
-use engine::Body;
+use docker_api::Body;
 use http::{Request, Response};
 use tonic::Status;
 use tower::Service as _;
@@ -47,7 +47,7 @@ pub(crate) async fn answer(
                 .max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(wire::MESSAGE_BYTES_MAX);
             let Ok::<_, Infallible>(response) = local.call(request).await;
-            response.map(engine::boxed)
+            response.map(docker_api::boxed)
         }
         CONTROL => control::answer(server, forwarded, request).await,
         _ => respond(Status::unimplemented("")),
@@ -66,7 +66,7 @@ fn reads(call: &str) -> bool {
 }
 
 fn respond(status: Status) -> Response<Body> {
-    status.into_http::<tonic::body::Body>().map(engine::boxed)
+    status.into_http::<tonic::body::Body>().map(docker_api::boxed)
 }
 
 fn refused(fault: &Fault) -> Response<Body> {

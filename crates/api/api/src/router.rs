@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 
-use engine::{Answer, ApiRequest, Body, parameter};
+use docker_api::{Answer, ApiRequest, Body, parameter};
 use futures::future::BoxFuture;
 use http::{Method, Request};
-use keeper::Keeper;
 use manager::Turn;
 use membership::Node;
+use standalone::Keeper;
 use types::Right;
 
 use crate::server::Server;
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn parameters_hold_slashes_and_the_first_row_answers() {
         async fn none(_: Arc<Node>, _: ApiRequest) -> Answer {
-            Ok(engine::empty())
+            Ok(docker_api::empty())
         }
         let table = Table::default()
             .on(Method::GET, "/images/json", At::Here, Right::View, none)

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use interfaces::runtime::ContainerState;
 use membership::Node;
-use ports::runtime::ContainerState;
 use runtime::ContainerFacts;
 use tokio::task::spawn_blocking;
 use usage::{Counters, History, HostLoad, Meter, NodeReport, Sample, Span};
@@ -108,7 +108,10 @@ impl Sampler {
             service: service.clone(),
             started: started_at,
             cpu_ns: usage.cpu_ns,
-            memory_bytes: engine::object::stats::without_cache(usage.memory_bytes, &usage.memory),
+            memory_bytes: docker_api::object::stats::without_cache(
+                usage.memory_bytes,
+                &usage.memory,
+            ),
             connections: connections.unwrap_or_default(),
             traffic_bytes: connections.map_or(0, |_| traffic.sum()),
         })

@@ -11,11 +11,13 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use access::Object;
 use base::IdSource;
 use bytes::Bytes;
-use engine::{Answer, ApiRequest, Body, Origin, fault_of, for_cluster, refused, without_version};
+use docker_api::{
+    Answer, ApiRequest, Body, Origin, fault_of, for_cluster, refused, without_version,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
-use keeper::Keeper;
 use manager::{ClusterApi, not_leader};
 use membership::{Node, Standing};
+use standalone::Keeper;
 use tracing::Instrument as _;
 use types::{Caller, ErrorCode, Fault, NodeId, Right};
 
@@ -138,7 +140,7 @@ impl Server {
         from: From,
         mut request: Request<Body>,
     ) -> Response<Body> {
-        if engine::is_grpc(&request) {
+        if docker_api::is_grpc(&request) {
             let forwarded = matches!(from, From::Follower(_));
             return first_release::answer(self, caller, forwarded, request).await;
         }
@@ -252,7 +254,7 @@ impl Server {
     /// A refusal, in better words where this node knows more than the managers.
     async fn explained(&self, answer: Response<Body>) -> Answer {
         let (head, body) = answer.into_parts();
-        let bytes = engine::whole_up_to(body, crate::routes::survey::ANSWER_BYTES_MAX).await?;
+        let bytes = docker_api::whole_up_to(body, crate::routes::survey::ANSWER_BYTES_MAX).await?;
         let fault = for_services(self.node(), fault_of(head.status, &bytes));
         Ok(refused(&fault, Origin::Cluster))
     }
@@ -286,7 +288,7 @@ impl Server {
     ) -> Result<(Bytes, HeaderMap), Fault> {
         let answer = self.ask(cluster, question, Body::default(), other).await?;
         let (head, body) = answer.into_parts();
-        let bytes = engine::whole(body).await?;
+        let bytes = docker_api::whole(body).await?;
         match head.status.is_success() {
             true => Ok((bytes, head.headers)),
             false => Err(fault_of(head.status, &bytes)),
@@ -397,7 +399,7 @@ fn is_below(path: &str, root: &str) -> bool {
 }
 
 fn add_headers(headers: &mut HeaderMap) {
-    let (major, minor) = engine::API_VERSION;
+    let (major, minor) = docker_api::API_VERSION;
     let version = HeaderValue::try_from(format!("{major}.{minor}"));
     headers.extend(version.ok().map(|version| (HeaderName::from_static("api-version"), version)));
     headers.insert("docker-experimental", HeaderValue::from_static("false"));

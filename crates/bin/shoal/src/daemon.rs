@@ -71,7 +71,8 @@ async fn run(mut config: Config, kept: api::KeptSocket) -> Result<()> {
     let node = Node::new(of_node(config, &instance), id_source()?, containers, network);
     let node = Arc::new(node);
     let (stop_keeping, keeping) = node.keep_networks();
-    let keeper = keeper::Keeper::open(Arc::clone(&node)).await.context("standalone containers")?;
+    let keeper =
+        standalone::Keeper::open(Arc::clone(&node)).await.context("standalone containers")?;
     let builder = builder::Builder::new(keeper.clone(), Arc::clone(&cache), builds);
     let server = api::Server::new(keeper.clone(), builder, remote_exec);
     server.answer_managers();

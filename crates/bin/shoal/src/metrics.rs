@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
+use interfaces::Histogram;
 use membership::{ClusterApi, Node, Standing};
 use metrics::{
     BuildFacts, EncryptionFacts, Facts, Latency, ManagerFacts, MemberFacts, PeerFacts, Server,
     TunnelFacts, Unavailable,
 };
-use ports::Histogram;
 use types::DataKind;
 
 use crate::config::Config;

@@ -14,7 +14,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use engine::{Body, HijackedStream, Line, Unsent, escaped, fault_of};
+use docker_api::{Body, HijackedStream, Line, Unsent, escaped, fault_of};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use pki::ClientFiles;
@@ -132,7 +132,7 @@ impl Daemon {
         T: DeserializeOwned + Default,
     {
         let body = serde_json::to_vec(body).map_err(|error| CliError::senseless(&error))?;
-        let mut request = request(Method::POST, path, engine::text(body).into_body())?;
+        let mut request = request(Method::POST, path, docker_api::text(body).into_body())?;
         let kind = HeaderValue::from_static("application/json");
         request.headers_mut().insert(header::CONTENT_TYPE, kind);
         if let Some(login) = login {
@@ -149,7 +149,7 @@ impl Daemon {
     ) -> Result<(String, HijackedStream), CliError> {
         // A body that the daemon does not read would be the program's first input.
         let body = body.map(Json::to_string).unwrap_or_default();
-        let mut request = request(Method::POST, path, engine::text(body).into_body())?;
+        let mut request = request(Method::POST, path, docker_api::text(body).into_body())?;
         let kind = HeaderValue::from_static("application/json");
         request.headers_mut().insert(header::CONTENT_TYPE, kind);
         // A connection of its own: others follow on this one.
@@ -191,7 +191,7 @@ impl Daemon {
             answered => answered,
         };
         let answer = answered.map_err(|unsent| lost(&unsent))?;
-        if let Some(warning) = answer.headers().get(engine::WARNING) {
+        if let Some(warning) = answer.headers().get(docker_api::WARNING) {
             eprintln!("{}", String::from_utf8_lossy(warning.as_bytes()));
         }
         // 304: the container is started or stopped already.
@@ -233,7 +233,7 @@ pub(crate) async fn read<T: DeserializeOwned + Default>(
     answer: Response<Body>,
 ) -> Result<T, CliError> {
     let bytes = whole(answer.into_body()).await?;
-    engine::read(&bytes).map_err(|wrong| types::Fault::from(wrong).into())
+    docker_api::read(&bytes).map_err(|wrong| types::Fault::from(wrong).into())
 }
 
 async fn whole(body: Body) -> Result<Bytes, CliError> {
@@ -264,7 +264,7 @@ impl Lines {
                 if line.trim_ascii().is_empty() {
                     continue;
                 }
-                let object = engine::read(&line).map_err(types::Fault::from)?;
+                let object = docker_api::read(&line).map_err(types::Fault::from)?;
                 return Ok(Some(object));
             }
             match piece(&mut self.body).await? {

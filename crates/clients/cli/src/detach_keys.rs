@@ -14,7 +14,7 @@ pub(crate) struct DetachKeys {
 }
 
 impl DetachKeys {
-    pub(crate) const DEFAULT: &str = engine::detach_keys::DEFAULT;
+    pub(crate) const DEFAULT: &str = docker_api::detach_keys::DEFAULT;
 
     pub(crate) fn text(&self) -> &str {
         &self.text
@@ -37,7 +37,7 @@ impl FromStr for DetachKeys {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let text = if text.is_empty() { Self::DEFAULT } else { text };
-        let bytes = engine::detach_keys::parse(text)
+        let bytes = docker_api::detach_keys::parse(text)
             .map_err(|key| format!("`{key}` is not a key: write for example ctrl-a,x"))?;
         Ok(Self { text: text.to_owned(), bytes, seen: 0 })
     }

@@ -10,7 +10,7 @@ use std::io::{self, IsTerminal};
 use std::time::{Duration, Instant};
 
 use base::Millis;
-use engine::object;
+use docker_api::object;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget};
 use types::{Service, Slot, SlotKey, TaskState};
 

@@ -8,7 +8,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use base::Timestamp;
-use engine::object;
+use docker_api::object;
 use types::{
     Endpoint, HostPort, JobRun, Meta, Reason, Service, Slot, Task, TaskSpec, TaskState, TaskStatus,
     UpdateState, UpdateStatus,

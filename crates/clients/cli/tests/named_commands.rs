@@ -60,7 +60,8 @@ fn commands_and_flags_that_texts_name_exist() {
     flags(&root, &mut all);
     let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let mut files = Vec::new();
-    ["core", "shell", "bin"].iter().for_each(|part| sources(&crates.join(part), &mut files));
+    sources(&crates, &mut files);
+    files.retain(|path| !["test", "xtask"].iter().any(|dir| path.starts_with(crates.join(dir))));
     let (mut wrong, mut seen) = (Vec::new(), 0);
     for path in
         files.iter().filter(|path| !path.components().any(|part| part.as_os_str() == "tests"))

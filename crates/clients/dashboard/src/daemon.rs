@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine::{Answer, Body, HijackedStream, Line};
+use docker_api::{Answer, Body, HijackedStream, Line};
 use futures::future::BoxFuture;
 use http::{Request, Response, header};
 use serde_json::Value as Json;
@@ -87,16 +87,16 @@ fn request(path: &str, body: Option<Json>) -> Result<Request<Body>, Fault> {
         Some(_) => Request::post(path).header(header::CONTENT_TYPE, "application/json"),
         None => Request::get(path),
     };
-    let body = body.map_or_else(Body::default, |body| engine::full(body.to_string()));
+    let body = body.map_or_else(Body::default, |body| docker_api::full(body.to_string()));
     request.header(header::ACCEPT, "*/*").body(body).map_err(unavailable)
 }
 
 async fn read(answer: Response<Body>) -> Result<Response<Bytes>, Fault> {
     let (head, body) = answer.into_parts();
-    let bytes = engine::whole(body).await?;
+    let bytes = docker_api::whole(body).await?;
     match head.status.is_success() {
         true => Ok(Response::from_parts(head, bytes)),
-        false => Err(engine::fault_of(head.status, &bytes)),
+        false => Err(docker_api::fault_of(head.status, &bytes)),
     }
 }
 

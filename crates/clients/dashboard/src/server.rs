@@ -8,7 +8,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use engine::{Answer, ApiRequest, Body, Origin};
+use docker_api::{Answer, ApiRequest, Body, Origin};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http::{HeaderMap, HeaderValue, Request, Response, header};
@@ -87,7 +87,8 @@ impl Server {
             // Without it a shell is only slower.
             let _ = stream.set_nodelay(true);
             let site = Arc::clone(&self.site);
-            connections.spawn(engine::serve(stream, move |asked| Arc::clone(&site).answer(asked)));
+            connections
+                .spawn(docker_api::serve(stream, move |asked| Arc::clone(&site).answer(asked)));
         }
         connections.shutdown().await;
         let _ = tokio::time::timeout(HANG_UP_LIMIT, self.site.shells.join()).await;
@@ -97,7 +98,7 @@ impl Server {
 impl Site {
     async fn answer(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
         let answer = self.route(request).await;
-        let mut response = answer.unwrap_or_else(|fault| engine::refused(&fault, Origin::Node));
+        let mut response = answer.unwrap_or_else(|fault| docker_api::refused(&fault, Origin::Node));
         for (name, value) in HEADERS {
             response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
         }
@@ -128,10 +129,10 @@ impl Site {
             }
             ("POST", ["commands"]) => {
                 let asked = request.json().await?;
-                Ok(engine::json(&lock(&self.commands).start(&self.options.program, asked)?))
+                Ok(docker_api::json(&lock(&self.commands).start(&self.options.program, asked)?))
             }
             ("GET", ["commands", number]) => {
-                Ok(engine::json(&lock(&self.commands).status(number).ok_or_else(absent)?))
+                Ok(docker_api::json(&lock(&self.commands).status(number).ok_or_else(absent)?))
             }
             ("POST", ["shells"]) => {
                 self.shells.open(Arc::clone(&self.daemon), request.json().await?).await
@@ -145,7 +146,7 @@ impl Site {
         let (cookie, token) = self.guard.open_session(headers)?;
         let Options { title, prefix, .. } = &self.options;
         let mut response =
-            engine::json(&json!({ "token": token, "title": title, "prefix": prefix }));
+            docker_api::json(&json!({ "token": token, "title": title, "prefix": prefix }));
         response.headers_mut().insert(header::SET_COOKIE, cookie.parse().map_err(unavailable)?);
         Ok(response)
     }
@@ -157,12 +158,12 @@ fn compressed(response: Response<impl AsRef<[u8]>>, asked: &HeaderMap) -> Answer
     head.headers.remove(header::CONTENT_LENGTH);
     head.headers.remove(header::TRANSFER_ENCODING);
     if !text(asked, "accept-encoding").contains("gzip") {
-        return Ok(Response::from_parts(head, engine::full(content.as_ref().to_vec())));
+        return Ok(Response::from_parts(head, docker_api::full(content.as_ref().to_vec())));
     }
     let mut encoder = GzEncoder::new(Vec::new(), Compression::new(2));
     let bytes = encoder.write_all(content.as_ref()).and_then(|()| encoder.finish());
     head.headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    Ok(Response::from_parts(head, engine::full(bytes.map_err(unavailable)?)))
+    Ok(Response::from_parts(head, docker_api::full(bytes.map_err(unavailable)?)))
 }
 
 const HEADERS: [(&str, &str); 6] = [

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use engine::object::Created;
-use engine::{Answer, HijackedStream, escaped};
+use docker_api::object::Created;
+use docker_api::{Answer, HijackedStream, escaped};
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -86,14 +86,14 @@ impl Shells {
         let mut running = lock(&self.running);
         while running.try_join_next().is_some() {}
         running.spawn(shell.run(stream));
-        Ok(engine::lines(ReceiverStream::new(output)))
+        Ok(docker_api::lines(ReceiverStream::new(output)))
     }
 
     pub(crate) async fn send(&self, id: &str, input: Input) -> Answer {
         let ended = || Fault::new(ErrorCode::NotFound, "the shell has ended");
         let shell = lock(&self.inputs).get(id).cloned().ok_or_else(ended)?;
         in_time(async { shell.send(input).await.map_err(|_| ended()) }).await?;
-        Ok(engine::no_content())
+        Ok(docker_api::no_content())
     }
 
     /// Waits until the shells whose pages have left are hung up.
@@ -167,7 +167,7 @@ impl Shell {
 
 async fn create(daemon: &Daemon, task: &str, exec: Json) -> Result<String, Fault> {
     let answer = daemon.ask(&format!("/containers/{}/exec", escaped(task)), Some(exec)).await?;
-    Ok(engine::read::<Created>(answer.body())?.id)
+    Ok(docker_api::read::<Created>(answer.body())?.id)
 }
 
 /// The first line is the pid, or the reason why no shell has started.

@@ -6,9 +6,9 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base::{Millis, Timestamp};
+use interfaces::Clock;
 use nix::sys::time::TimeSpec;
 use nix::time::{ClockId, clock_gettime};
-use ports::Clock;
 
 /// Wall time, and monotonic time since the host began, which is the same in all its processes.
 #[derive(Clone, Copy, Debug, Default)]

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use bytes::Bytes;
-use ports::runtime::{BoxStream, RegistryAuth, RuntimeError};
+use interfaces::runtime::{BoxStream, RegistryAuth, RuntimeError};
 use serde::{Deserialize, Serialize};
 use shim::launch::{Launch, More};
 use shim::rootfs::Root;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use base::time::rfc3339_ns;
 use bytes::Bytes;
-use ports::runtime::{BoxStream, ImageRecord, RuntimeError};
+use interfaces::runtime::{BoxStream, ImageRecord, RuntimeError};
 use serde_json::{Map, Value, json};
 use shim::view::{Scope, View};
 use tokio::sync::mpsc;

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use base::Timestamp;
-use ports::runtime::{ContainerState, Exit, HealthCounts, MountedDataFile, RuntimeError};
+use interfaces::runtime::{ContainerState, Exit, HealthCounts, MountedDataFile, RuntimeError};
 use shim::cgroup::Cgroups;
 use shim::files::{self, StateRecord};
 use shim::proto::{

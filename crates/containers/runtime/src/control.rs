@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError};
 
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use shim::files;
 use shim::oci::{Config, NamespaceKind, Pids};
 

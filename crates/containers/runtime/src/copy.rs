@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
+use interfaces::runtime::{BoxStream, RuntimeError};
 use nix::fcntl::{OFlag, readlinkat};
 use nix::sys::stat::fstat;
 use nix::sys::statvfs::{FsFlags, fstatvfs};
-use ports::runtime::{BoxStream, RuntimeError};
 use shim::files;
 use shim::launch::Launch;
 use shim::rootfs::{Root, resolve_user};

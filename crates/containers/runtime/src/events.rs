@@ -7,7 +7,7 @@
 use std::fmt::{self, Debug};
 use std::sync::{Arc, OnceLock};
 
-use ports::runtime::Health;
+use interfaces::runtime::Health;
 
 use crate::{ContainerFacts, ContainerRuntime};
 

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ports::runtime::{ContainerState, RuntimeError};
+use interfaces::runtime::{ContainerState, RuntimeError};
 use shim::files::{self, StateRecord};
 use shim::launch::{Launch, More};
 use shim::oci::{Config, ConsoleSize};

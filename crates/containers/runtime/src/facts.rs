@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use base::Timestamp;
-use ports::runtime::{ContainerState, RegistryAuth, RuntimeError};
+use interfaces::runtime::{ContainerState, RegistryAuth, RuntimeError};
 use serde::{Deserialize, Serialize};
 use shim::files;
 use shim::oci::{Config, Mount};

@@ -9,7 +9,7 @@ use std::io;
 use std::path::Path;
 
 use base::chain;
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 
 /// `step` failed because of `error`.
 pub(crate) fn failed(step: &'static str, error: &(dyn Error + 'static)) -> RuntimeError {

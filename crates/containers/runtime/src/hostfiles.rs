@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-use ports::runtime::ContainerConfig;
+use interfaces::runtime::ContainerConfig;
 
 /// Names of the files, in a container's directory and in its `/etc`.
 pub(crate) const NAMES: [&str; 3] = ["resolv.conf", "hostname", "hosts"];

@@ -56,7 +56,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use ports::runtime::{
+use interfaces::runtime::{
     BoxStream, ContainerConfig, ContainerObservation, ContainerState, HealthCounts, ImageRecord,
     LogLine, LogOptions, MountedDataFile, PullItem, RegistryAuth, Runtime, RuntimeError,
 };
@@ -518,7 +518,7 @@ impl Runtime for ContainerRuntime {
         operate::stop(&self.container(id)?, grace).await
     }
 
-    async fn lease(&self, id: &str, lease: Option<ports::volumes::VolumeLease>) {
+    async fn lease(&self, id: &str, lease: Option<interfaces::volumes::VolumeLease>) {
         self.lease_container(id, lease).await;
     }
 

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use base::Timestamp;
 use futures::StreamExt;
-use ports::runtime::{LogLine, LogOptions};
+use interfaces::runtime::{LogLine, LogOptions};
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 use shim::files;

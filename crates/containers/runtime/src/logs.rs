@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ports::runtime::{LogLine, LogOptions, LogStream};
+use interfaces::runtime::{LogLine, LogOptions, LogStream};
 use shim::logfile::{FILES_MAX, LogEntry, file_path};
 
 /// Where a reader stands.

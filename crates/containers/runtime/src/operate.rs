@@ -10,7 +10,7 @@ use std::time::Duration;
 use base::Millis;
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt};
-use ports::runtime::{BoxStream, LogLine, LogOptions, PullItem, RegistryAuth, RuntimeError};
+use interfaces::runtime::{BoxStream, LogLine, LogOptions, PullItem, RegistryAuth, RuntimeError};
 use shim::files;
 use shim::proto::{Attach, Request};
 use tokio::io::AsyncWriteExt;

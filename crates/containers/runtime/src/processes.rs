@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use base::Timestamp;
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 
 use crate::fail::{blocking, invalid};
 use crate::{ContainerRuntime, now_ms};

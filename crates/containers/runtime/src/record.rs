@@ -10,7 +10,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use serde::{Deserialize, Serialize};
 use shim::files;
 use types::LogDriver;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::Stream;
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use tokio::sync::mpsc;
 
 use crate::ContainerRuntime;

@@ -12,7 +12,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 
-use ports::runtime::{ContainerConfig, RuntimeError};
+use interfaces::runtime::{ContainerConfig, RuntimeError};
 use types::{Labels, VolumeOptions};
 
 use crate::container::Phase;

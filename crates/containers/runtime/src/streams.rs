@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use shim::proto::{Attach, Decoder, PIECE_BYTES_MAX, Report, Request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use base::Timestamp;
-use ports::runtime::{Exit, RuntimeError};
+use interfaces::runtime::{Exit, RuntimeError};
 use shim::cgroup::Cgroups;
 use shim::files::{self, ExitRecord, StartRecord, StateRecord};
 

@@ -8,7 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use ports::runtime::{BoxStream, ImageRecord, RegistryAuth, RuntimeError};
+use interfaces::runtime::{BoxStream, ImageRecord, RegistryAuth, RuntimeError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 
 use crate::ContainerRuntime;
 use crate::container::Phase;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::Stream;
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use shim::process::ProcessIdentity;
 use shim::view::{Access, Scope, View};
 

@@ -19,7 +19,7 @@ use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use serde::{Deserialize, Serialize};
 use shim::executor::propagation;
 use shim::files;

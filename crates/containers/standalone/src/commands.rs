@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::Millis;
-use engine::object::create::HostConfig;
+use docker_api::object::create::HostConfig;
 use lifecycle::keep::{Goal, Policy};
 use nix::libc::SIGKILL;
 use runtime::{Attach, Reader, Writer};

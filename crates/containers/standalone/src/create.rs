@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use engine::object::create::{CreateRequest, EndpointSettings};
-use engine::object::familiar;
-use ports::runtime::{ImageRecord, Runtime as _};
+use docker_api::object::create::{CreateRequest, EndpointSettings};
+use docker_api::object::familiar;
+use interfaces::runtime::{ImageRecord, Runtime as _};
 use runtime::Volume;
 use types::{ErrorCode, Fault, ImageName, MountKind, container_id_of};
 

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use interfaces::runtime::{ContainerState, Health};
 use lifecycle::keep::Goal;
-use ports::runtime::{ContainerState, Health};
 use types::Fault;
 
 use crate::request::endpoints::parse_link;

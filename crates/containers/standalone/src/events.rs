@@ -8,9 +8,9 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use engine::object::{Actor, Event, familiar};
+use docker_api::object::{Actor, Event, familiar};
 use futures::Stream;
-use ports::runtime::Health;
+use interfaces::runtime::Health;
 use runtime::{ContainerEvent, ContainerFacts, RuntimeEvent};
 use tokio::sync::broadcast;
 use types::{Labels, container_id_of};

@@ -2,7 +2,7 @@
 //!
 //! Owns: their codes. Does not know: HTTP.
 
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use types::{ErrorCode, Fault, container_id_of};
 
 pub(crate) fn invalid(message: impl Into<String>) -> Fault {

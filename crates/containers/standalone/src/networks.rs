@@ -4,9 +4,9 @@
 //! Does not know: links, addresses, managers.
 //! Invariant: the settings count. A change that the network refuses is not stored.
 
-use engine::object::create::EndpointSettings;
+use docker_api::object::create::EndpointSettings;
+use interfaces::network::ContainerSetup;
 use node_network::{EndpointFacts, KnownNetwork, StandaloneNetwork};
-use ports::network::ContainerSetup;
 use types::{ErrorCode, Fault, container_id_of};
 
 use crate::fault::{self, failed, refuse_first};

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::Millis;
+use interfaces::runtime::{ContainerState, Runtime as _};
 use lifecycle::keep::{Goal, KeepStep, RunExit, RunObservation, Surroundings, decide_keep};
 use nix::libc::SIGKILL;
-use ports::runtime::{ContainerState, Runtime as _};
 use tokio::time::{Instant, sleep_until};
 use types::Fault;
 use types::last_copy::Permit;

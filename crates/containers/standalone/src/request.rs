@@ -11,7 +11,7 @@ pub mod ports;
 pub(crate) mod resources;
 
 use base::Millis;
-use engine::object::create::{Config, CreateRequest, HostConfig, RestartPolicy};
+use docker_api::object::create::{Config, CreateRequest, HostConfig, RestartPolicy};
 use runtime::HostFeatures;
 use types::{Capability, Fault, SHIPPING_DRIVERS, TaskSpec, limits};
 

@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
+use interfaces::runtime::ContainerState;
 use lifecycle::keep::{Goal, Policy, RunExit, RunRecord};
-use ports::runtime::ContainerState;
 use runtime::{Attach, Reader, StandaloneConfig, Writer};
 use types::{Fault, container_id_of};
 

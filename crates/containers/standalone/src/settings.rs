@@ -4,7 +4,7 @@
 //! Invariant: fields are only added, and each has a default.
 
 use base::Millis;
-use engine::object::create::{Config, EndpointSettings, HostConfig};
+use docker_api::object::create::{Config, EndpointSettings, HostConfig};
 use lifecycle::keep::{Goal, Policy, RunRecord};
 use serde::{Deserialize, Serialize};
 use types::{Mount, MountKind, limits};

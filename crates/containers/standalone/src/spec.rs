@@ -3,8 +3,8 @@
 //! Owns: the place of each field. Does not know: networks, other containers.
 //! Invariant: a function of its arguments.
 
-use engine::object::create::{self, Config, HostConfig};
-use ports::runtime::ContainerConfig;
+use docker_api::object::create::{self, Config, HostConfig};
+use interfaces::runtime::ContainerConfig;
 use runtime::StandaloneConfig;
 use types::{
     ContainerSpec, DeviceRequest, DnsConfig, Fault, Healthcheck, HostOptions, LogDriver,

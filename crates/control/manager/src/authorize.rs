@@ -6,8 +6,8 @@
 //! only while the store has its node as a manager.
 
 use base::Timestamp;
+use interfaces::store::Store;
 use pki::{Roles, require};
-use ports::store::Store;
 use state::Snapshot;
 use tonic::{Request, Status};
 use types::{ErrorCode, Fault, NodeId, NodeRole};

@@ -9,9 +9,9 @@ use std::str::FromStr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use base::{Id, IdSource, Timestamp};
+use interfaces::Clock;
+use interfaces::store::Store;
 use pki::{JoinToken, Roles, Subject};
-use ports::Clock;
-use ports::store::Store;
 use state::{Author, Change, ChangeSet, Proposal, Snapshot};
 use tonic::{Request, Response, Status};
 use types::{

@@ -7,8 +7,8 @@
 use std::net::IpAddr;
 
 use allocator::{Connecting, connect, place_guest};
-use ports::Clock;
-use ports::store::Store;
+use interfaces::Clock;
+use interfaces::store::Store;
 use state::{Author, Change, ChangeSet, Proposal, Refusal, Snapshot};
 use types::{
     Attachment, Connection, ErrorCode, Fault, Guest, NetworkDriver, NetworkId, NodeId, Task, TaskId,

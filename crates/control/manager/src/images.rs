@@ -8,7 +8,7 @@ use std::time::Duration;
 use dispatch::{
     ImageSource, Transfers, decide_name, decide_offer, decide_prune, decide_withdrawal, may_fetch,
 };
-use ports::{Clock, Store};
+use interfaces::{Clock, Store};
 use state::{Author, Change, ChangeSet, Proposal};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};

@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use engine::{Body, Line};
+use docker_api::{Body, Line};
 use http::{Request, Response, StatusCode};
+use interfaces::AnyStore;
+use interfaces::store::{Leadership, ProposeError, Store};
 use pki::{Connector, ExpectedPeer, NodeTls};
-use ports::AnyStore;
-use ports::store::{Leadership, ProposeError, Store};
 use tonic::transport::Channel;
 use types::{ErrorCode, Fault};
 use wire::v1;

@@ -6,8 +6,8 @@
 
 use base::Millis;
 use cluster::{Step, decide_format_level, decide_membership, decide_succession};
-use ports::Clock;
-use ports::store::{ProposeError, Store};
+use interfaces::Clock;
+use interfaces::store::{ProposeError, Store};
 use state::Proposal;
 use tokio::sync::watch;
 use types::NodeId;

@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use dispatch::Transfers;
 use futures::future::BoxFuture;
+use interfaces::peers::PeerStream;
 use pki::TlsConn;
-use ports::peers::PeerStream;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::{Mutex, watch};

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{IdSource, Millis, Timestamp};
-use ports::store::{ProposeError, Store};
-use ports::{Batch, Clock, Cursor};
+use interfaces::store::{ProposeError, Store};
+use interfaces::{Batch, Clock, Cursor};
 use state::{ChangeSet, Ctx, Decider, Event, Plan, Proposal, Snapshot, Stamp};
 use tokio::sync::watch;
 use types::NodeId;

@@ -9,11 +9,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use engine::{Body, Origin};
+use docker_api::{Body, Origin};
 use futures::future::BoxFuture;
+use interfaces::store::Store;
+use interfaces::{Clock, Link};
 use pki::{PeerInfo, Roles, TlsConn, peer_info};
-use ports::store::Store;
-use ports::{Clock, Link};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
@@ -85,11 +85,12 @@ pub async fn serve_managers<S: Store, C: Clock>(
         let (managers, peer) = (managers.clone(), connection.connect_info());
         let span = tracing::info_span!("connection", via = "manager", from = %peer.addr);
         let speaking = async move {
-            let served = engine::serve(connection, move |request| {
+            let served = docker_api::serve(connection, move |request| {
                 let answered = managers.forwarded(Some(peer.clone()), request);
                 async move {
-                    let refused =
-                        |status: Status| engine::refused(&wire::fault_of(&status), Origin::Cluster);
+                    let refused = |status: Status| {
+                        docker_api::refused(&wire::fault_of(&status), Origin::Cluster)
+                    };
                     answered.await.unwrap_or_else(refused)
                 }
             });
@@ -141,10 +142,10 @@ impl<S: Store, C: Clock> tower::Service<http::Request<tonic::body::Body>>
 
     fn call(&mut self, request: http::Request<tonic::body::Body>) -> Self::Future {
         let peer = request.extensions().get::<PeerInfo>().cloned();
-        let answered = self.managers.forwarded(peer, request.map(engine::boxed));
+        let answered = self.managers.forwarded(peer, request.map(docker_api::boxed));
         Box::pin(async move {
             let refused =
-                |status: Status| status.into_http::<tonic::body::Body>().map(engine::boxed);
+                |status: Status| status.into_http::<tonic::body::Body>().map(docker_api::boxed);
             Ok(answered.await.unwrap_or_else(refused))
         })
     }

@@ -7,8 +7,8 @@
 
 use base::Millis;
 use cluster::may_stand;
-use ports::Clock;
-use ports::store::Store;
+use interfaces::Clock;
+use interfaces::store::Store;
 use tokio::sync::watch;
 
 use crate::options::Timing;

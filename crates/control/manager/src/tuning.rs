@@ -4,8 +4,8 @@
 //! Invariant: what was told last is what the state says, a membership period late at most.
 
 use base::Millis;
-use ports::Clock;
-use ports::store::Store;
+use interfaces::Clock;
+use interfaces::store::Store;
 use tokio::sync::watch;
 use types::Cluster;
 

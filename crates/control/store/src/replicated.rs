@@ -7,8 +7,8 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use ports::store::{Applied, Leadership, ProposeError, Store};
-use ports::{ChangeLog, Cursor, Latencies};
+use interfaces::store::{Applied, Leadership, ProposeError, Store};
+use interfaces::{ChangeLog, Cursor, Latencies};
 use state::{Event, Member, Proposal, Snapshot};
 use tokio::sync::watch;
 

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use interfaces::Latencies;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{
     ClientWriteError, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError,
@@ -24,7 +25,6 @@ use openraft::raft::ClientWriteResult;
 use openraft::storage::RaftLogStorage;
 use openraft::{Raft, ReadPolicy};
 use pki::{Divert, DivertedConnection};
-use ports::Latencies;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use wire::raft_v1::raft_server::RaftServer;

@@ -7,7 +7,7 @@
 use buildkit::{Failure, Input, Vertex, digest};
 use dockerfile::{BaseImage, ImageRequest, Platform};
 use futures::TryStreamExt;
-use ports::runtime::{PullItem, RegistryAuth, Runtime};
+use interfaces::runtime::{PullItem, RegistryAuth, Runtime};
 use runtime::build::Snapshot;
 use types::ImageName;
 

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use buildkit::{Failure, RemoteBuilder};
-use ports::runtime::Runtime;
+use interfaces::runtime::Runtime;
 
 use crate::artifact::Outcome;
 use crate::options::Options;

@@ -132,7 +132,7 @@ impl Build<'_> {
                 vertex.log(2, format!("WARNING: {name}: {fault}\n"));
             }
             vertex.done(&format!("naming to {name}"), 0);
-            events.emit("image", "tag", &id, &[("name", engine::object::familiar(name))]);
+            events.emit("image", "tag", &id, &[("name", docker_api::object::familiar(name))]);
         }
         Ok(())
     }

@@ -29,9 +29,9 @@ use dockerfile::Platform;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use keeper::Keeper;
 use membership::Node;
 use runtime::ContainerRuntime;
+use standalone::Keeper;
 use tokio::sync::Semaphore;
 
 pub use crate::cache::Cache;

@@ -10,7 +10,7 @@ mod network;
 
 use buildkit::{Failure, Vertex};
 use dockerfile::plan::Run;
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use runtime::build::{Snapshot, StepConfig, StepEnd};
 use types::{ContainerSpec, DeviceRequest};
 

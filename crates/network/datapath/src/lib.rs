@@ -36,9 +36,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base::chain;
+use interfaces::network::{ContainerNetwork, ContainerSetup, Drain, Network};
+use interfaces::runtime::RuntimeError;
 use ipnet::Ipv4Net;
-use ports::network::{ContainerNetwork, ContainerSetup, Drain, Network};
-use ports::runtime::RuntimeError;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::{oneshot, watch};
 use types::{Condition, NetworkCheck, NetworkId, NetworkMapUpdate, PortBinding};

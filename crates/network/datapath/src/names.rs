@@ -7,9 +7,9 @@
 use std::io;
 use std::net::Ipv6Addr;
 
+use interfaces::runtime::RuntimeError;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use netplan::MeshLinks;
-use ports::runtime::RuntimeError;
 
 /// Names that carry the instance.
 #[derive(Clone, Debug, PartialEq, Eq)]

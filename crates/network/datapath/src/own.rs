@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
+use interfaces::runtime::RuntimeError;
 use netplan::{AskedBy, LocalContainer};
-use ports::runtime::RuntimeError;
 use types::limits::NETWORKS_PER_CONTAINER_MAX;
 use types::{
     Attachment, ErrorCode, Fault, LocalNetwork, NetworkId, NetworkPart, NetworkSpec, Subnet,

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use base::chain;
 use datapath::{AskedBy, Joining, LocalContainer};
-use ports::runtime::{ContainerState, Runtime, RuntimeError};
+use interfaces::runtime::{ContainerState, Runtime, RuntimeError};
 use tokio::sync::watch;
 use types::{Attachment, ErrorCode, Fault, LocalNetwork, NetworkId};
 
@@ -109,7 +109,7 @@ impl NodeNetwork {
     ) -> Result<(String, LocalContainer), Fault> {
         let (id, container) = self.find_container(text)?;
         let all = runtime.observe().await.map_err(|error| internal(&error))?;
-        let is_running = |one: &&ports::runtime::ContainerObservation| {
+        let is_running = |one: &&interfaces::runtime::ContainerObservation| {
             one.id == id && matches!(one.state, ContainerState::Running { .. })
         };
         match all.iter().find(is_running) {

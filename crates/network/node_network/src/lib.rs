@@ -28,9 +28,9 @@ use agent::PathLinks;
 use anyhow::{Context, Result};
 use base::chain;
 use datapath::{DataPath, EncryptionMode, LocalContainer, LocalLink};
+use interfaces::network::{ContainerNetwork, ContainerSetup, Drain, Network};
+use interfaces::runtime::RuntimeError;
 use netd::Forward;
-use ports::network::{ContainerNetwork, ContainerSetup, Drain, Network};
-use ports::runtime::RuntimeError;
 use tokio::sync::{oneshot, watch};
 use types::{
     Condition, ConditionCode, DnsConfig, Fault, NetworkCheck, NetworkId, NetworkMapUpdate,

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use agent::NetworkDb;
 use base::{Timestamp, chain};
 use clock::SystemClock;
-use ports::Clock;
+use interfaces::Clock;
 use types::{
     ErrorCode, Fault, LocalNetwork, NetworkDriver, NetworkId, NetworkPart, NetworkSpec,
     check_local_network_spec, from_config, limits::LOCAL_NETWORKS_MAX,
@@ -252,7 +252,7 @@ impl NodeNetwork {
 
     /// Puts into the kernel what was listed when the daemon ended. The predefined bridge only
     /// where a container is on it.
-    pub(super) async fn recall_own(&self) -> Result<(), ports::runtime::RuntimeError> {
+    pub(super) async fn recall_own(&self) -> Result<(), interfaces::runtime::RuntimeError> {
         let containers = self.path.containers();
         let bridged = containers
             .iter()

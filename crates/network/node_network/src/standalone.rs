@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use base::chain;
 use datapath::{AskedBy, LocalContainer, LocalLink, PortRequest, Standalone};
-use ports::network::ContainerSetup;
+use interfaces::network::ContainerSetup;
 use types::limits::NETWORKS_PER_CONTAINER_MAX;
 use types::{DnsConfig, ErrorCode, Fault, NetworkId, is_servable_name};
 

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use base::Millis;
-use ports::network::{ContainerNetwork, ContainerSetup, Drain, HostPort};
-use ports::runtime::ContainerConfig;
+use interfaces::network::{ContainerNetwork, ContainerSetup, Drain, HostPort};
+use interfaces::runtime::ContainerConfig;
 use template::Scope;
 use types::{
     Attachment, Claims, ContainerSpec, Fault, Labels, NetworkId, NodeId, Platform,

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ports::runtime::{MountedDataFile, RegistryAuth};
+use interfaces::runtime::{MountedDataFile, RegistryAuth};
 use template::{Quotes, Scope};
 use tokio::sync::watch;
 use types::{ContainerSpec, DataContent, DataId, DataKind, Fault, FileReference, ServiceId};

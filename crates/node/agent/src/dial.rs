@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
+use interfaces::{Link, LinkError, SessionDialer};
 use pki::NodeTls;
-use ports::{Link, LinkError, SessionDialer};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use ports::runtime::{PullItem, RegistryAuth, Runtime, RuntimeError};
+use interfaces::runtime::{PullItem, RegistryAuth, Runtime, RuntimeError};
 use tokio::sync::watch;
 use types::{ImageKey, ImageName, SharedImage};
 use wire::v1;

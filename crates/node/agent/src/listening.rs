@@ -4,8 +4,8 @@
 //! Invariant: a task that never listens runs nevertheless, and says so.
 
 use base::Millis;
-use ports::Clock;
-use ports::runtime::Runtime;
+use interfaces::Clock;
+use interfaces::runtime::Runtime;
 use wire::v1;
 
 use crate::task::Node;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 
 use futures::stream::{self, StreamExt};
-use ports::runtime::{LogOptions, LogStream, Runtime, RuntimeError};
+use interfaces::runtime::{LogOptions, LogStream, Runtime, RuntimeError};
 use tokio::sync::mpsc;
 use types::TaskId;
 use wire::v1::{LogLine, LogSubscription, LogsPublish};
@@ -64,7 +64,7 @@ fn empty(subscription: &LogSubscription) -> LogsPublish {
     LogsPublish { subscription: subscription.id.clone(), ..LogsPublish::default() }
 }
 
-type Read = (TaskId, Result<ports::runtime::LogLine, RuntimeError>);
+type Read = (TaskId, Result<interfaces::runtime::LogLine, RuntimeError>);
 
 /// Messages of bounded size for what was read at once.
 fn messages(subscription: &LogSubscription, chunk: Vec<Read>) -> Vec<LogsPublish> {

@@ -9,10 +9,10 @@ mod volumes;
 use std::sync::Arc;
 
 use base::{Millis, Timestamp, chain};
+use interfaces::Clock;
+use interfaces::network::{ContainerSetup, Network};
+use interfaces::runtime::{ContainerState, HealthCounts, Runtime, RuntimeError};
 use lifecycle::{DesiredTask, Health, Observation, Step, decide_failure, decide_step};
-use ports::Clock;
-use ports::network::{ContainerSetup, Network};
-use ports::runtime::{ContainerState, HealthCounts, Runtime, RuntimeError};
 use template::Scope;
 use tokio::sync::{mpsc, watch};
 use types::{Attachment, Claims, Fault, TaskId, TaskSpec, TaskState, TaskStatus};
@@ -573,7 +573,7 @@ pub(crate) fn assigned(at: Timestamp) -> TaskStatus {
 
 #[cfg(test)]
 mod tests {
-    use ports::runtime::Exit;
+    use interfaces::runtime::Exit;
 
     use super::*;
 

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::Millis;
-use ports::volumes::{HolderAnswer, VolumeLease, VolumeOrder};
+use interfaces::volumes::{HolderAnswer, VolumeLease, VolumeOrder};
 use tokio::sync::watch;
 use types::volume_policy::LEASE;
 use types::{LossGuard, NodeId, NodeVolumes, ServiceId, Volume, VolumeId, loss_bound};
 
-/// The channels of [`ports::volumes::VolumeLinks`] that lead to the agent.
+/// The channels of [`interfaces::volumes::VolumeLinks`] that lead to the agent.
 #[derive(Clone, Debug)]
 pub struct VolumeEnds {
     pub orders: watch::Receiver<Vec<VolumeOrder>>,

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use interfaces::store::Store as _;
 use manager::ClusterApi;
 use pki::NodeTls;
-use ports::store::Store as _;
 use types::{ErrorCode, Fault, NodeId};
 
 use super::{FirstManager, InitOptions, Node, internal, lock, stop_member};

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
+use interfaces::store::Store as _;
 use pki::{Connector, ExpectedPeer, NodeKey, NodeTls, RootCa, Subject, wall_now};
-use ports::store::Store as _;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Code, Status};
 use types::{Node, NodeDescription};

@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use crate::Node;
 
 /// A connection to a manager, which asks on it.
-pub type Connection = ports::peers::PeerStream;
+pub type Connection = interfaces::peers::PeerStream;
 
 /// Answers what is asked on a connection, until it ends.
 pub type CallAnswerer = Box<dyn Fn(Connection) -> BoxFuture<'static, ()> + Send + Sync>;

@@ -78,7 +78,7 @@ pub async fn fetch_cluster_backup(
     key: &str,
 ) -> Result<(Vec<u8>, String), Fault> {
     let key = parse_key(key)?;
-    let now = ports::Clock::now(&clock::SystemClock);
+    let now = interfaces::Clock::now(&clock::SystemClock);
     bounded(move || files::find(&place, credentials.as_deref(), &key, now)).await
 }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::chain;
-use ports::runtime::Runtime as _;
+use interfaces::runtime::Runtime as _;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use types::DataPath;

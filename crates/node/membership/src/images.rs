@@ -18,7 +18,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use agent::{ImageLinks, SharedImages};
-use ports::runtime::{ImageRecord, RegistryAuth, Runtime, RuntimeError};
+use interfaces::runtime::{ImageRecord, RegistryAuth, Runtime, RuntimeError};
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::time::timeout;
 use types::{ErrorCode, Fault, ImageName, ImageOrigin, SharedImage};

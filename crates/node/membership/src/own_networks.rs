@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use datapath::AskedBy;
+use interfaces::Clock as _;
 use pki::NodeTls;
-use ports::Clock as _;
 use tokio::time::{Instant, timeout, timeout_at};
 use types::{Attachment, ErrorCode, Fault, LocalNetwork, NetworkId, NetworkSpec, TaskId};
 use wire::v1;

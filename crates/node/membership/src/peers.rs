@@ -9,9 +9,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use interfaces::peers::PeerStream;
 use manager::peers::{PROTOCOL, PeerAnswerer, ask};
 use pki::ExpectedPeer;
-use ports::peers::PeerStream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;

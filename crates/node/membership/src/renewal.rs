@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 
 use agent::NodeOrders;
 use anyhow::Result;
+use interfaces::Clock;
 use pki::files::StoredIdentity;
 use pki::{NodeKey, NodeTls};
-use ports::Clock;
 use tokio::sync::watch;
 use types::{NodeId, NodeRole};
 use wire::v1::IssueResponse;

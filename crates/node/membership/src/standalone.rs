@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, Weak};
 
 use datapath::{AskedBy, LocalContainer};
+use interfaces::network::ContainerSetup;
 use node_network::{Endpoint, NetworkFacts, PortRequest, StandaloneNetwork, Target};
-use ports::network::ContainerSetup;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::timeout;
 use types::{ErrorCode, Fault, NetworkId};

@@ -10,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use agent::NodeOrders;
+use interfaces::Clock as _;
 use manager::ClusterApi;
 use pki::NodeTls;
-use ports::Clock as _;
 use tokio::sync::{MutexGuard, watch};
 use types::{ClusterId, ErrorCode, Fault, NodeId};
 

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use agent::TaskDb;
 use base::Millis;
 use futures::StreamExt as _;
-use ports::network::Network as _;
-use ports::runtime::Runtime as _;
+use interfaces::network::Network as _;
+use interfaces::runtime::Runtime as _;
 
 use types::NetworkMapUpdate;
 

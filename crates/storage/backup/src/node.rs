@@ -7,9 +7,9 @@ use std::io;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use copy::{Attribute, Entry};
 use jiff::Timestamp;
 use nix::libc;
+use replication::{Attribute, Entry};
 use serde::{Deserialize, Serialize};
 
 use crate::bad;

@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use copy::{Entry, Tree};
+use replication::{Entry, Tree};
 
 use crate::crypto::Id;
 use crate::fetch::{Unread, fetch, fetch_directories, require_all};
@@ -148,7 +148,7 @@ impl Restorer<'_> {
                 return Ok(());
             }
             places[&id].iter().try_for_each(|(object, offset)| {
-                if copy::free_bytes(objects)? < bytes.len() as u64 {
+                if replication::free_bytes(objects)? < bytes.len() as u64 {
                     return Err(io::Error::other("the node has no room for the restored data"));
                 }
                 let file = File::options().write(true).open(objects.join(object.to_string()))?;

@@ -13,7 +13,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use copy::{PIECE_BYTES, Scanner, Tree, Writers};
+use replication::{PIECE_BYTES, Scanner, Tree, Writers};
 
 use crate::blobs::Blobs;
 use crate::crypto::Id;
@@ -132,7 +132,7 @@ fn capture(
     };
     let rounds = insist(ROUND_LIMIT, || {
         let mut scanners: Vec<&mut Scanner> = scanners.iter_mut().collect();
-        Ok(copy::round_together(&mut scanners, writers, &mut sink)?)
+        Ok(replication::round_together(&mut scanners, writers, &mut sink)?)
     })?;
     Ok((scanners, rounds.first().map_or(0, |round| round.moment.0)))
 }
@@ -233,7 +233,7 @@ impl<'a> Saver<'a> {
             chunk.base = Some((self.blobs.put(Kind::Data, bytes)?, bytes.len()));
             return Ok(());
         }
-        if copy::free_bytes(self.scratch)? < bytes.len() as u64 {
+        if replication::free_bytes(self.scratch)? < bytes.len() as u64 {
             return Err(io::Error::other(
                 "the node has no room for what changes during the backup",
             ));

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use backup::{Repository, Saved, Snapshot, Source, Target};
-use copy::{Changes, NoWriters, Writers};
+use replication::{Changes, NoWriters, Writers};
 use types::BackupKeep;
 use types::last_copy::Permit;
 

@@ -111,7 +111,7 @@ fn uploads_carry_checksums_and_a_restore_reads_packs_not_files() {
         is_after_empty_start: false,
         reads_all: true,
     };
-    let saved = backup::save(&[source], dir.path(), &mut copy::NoWriters, &|| Ok(()));
+    let saved = backup::save(&[source], dir.path(), &mut replication::NoWriters, &|| Ok(()));
     let saved = saved.unwrap().remove(0).unwrap();
     assert!(server.lock().unwrap().has_damaged_an_upload && saved.damaged.is_empty());
 

@@ -2,15 +2,15 @@
 //!
 //! Each member's stream registers its prepared sync here. The first stream to receive the commit
 //! performs it for all of them, so a primary that dies between two commit frames cannot leave the
-//! copies at different moments. [`copy::finish_group_commits`] covers a crash of this node.
+//! copies at different moments. [`replication::finish_group_commits`] covers a crash of this node.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, Weak};
 
 use base::Millis;
-use copy::Replica;
-use copy::frame::Head;
+use replication::Replica;
+use replication::frame::Head;
 use types::{NodeId, VolumeId};
 
 use crate::link::ended;

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use copy::Replica;
+use replication::Replica;
 use runtime::{DirectoryFault, Volume, VolumeMark};
 use types::{ReplicaState, VolumeId};
 

@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ports::volumes::VolumeOrder;
+use interfaces::volumes::VolumeOrder;
 use tokio::sync::mpsc;
 use types::{NodeId, ReplicaState, Volume, VolumeId, VolumePhase};
 

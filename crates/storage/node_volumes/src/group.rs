@@ -8,8 +8,8 @@
 use std::io;
 use std::sync::Arc;
 
-use copy::frame::Head;
-use copy::{Changes, GroupError, NoWriters, Round, Sender, Writers, sync_together};
+use replication::frame::Head;
+use replication::{Changes, GroupError, NoWriters, Round, Sender, Writers, sync_together};
 use runtime::VolumeWriters;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::time::Instant;
@@ -360,7 +360,7 @@ impl Duty {
     /// Errors of a stream never have an error number, so the standby's disk is not blamed on this
     /// node.
     pub(crate) fn note_read_error(&self, error: &io::Error) {
-        if copy::is_disk_error(error) {
+        if replication::is_disk_error(error) {
             self.slot.status().read_failed_at = Some(now());
         }
     }

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use copy::frame::Head;
-use copy::{Checksums, Replica, Sender};
-use ports::Clock;
+use interfaces::Clock;
+use replication::frame::Head;
+use replication::{Checksums, Replica, Sender};
 use runtime::{ContainerRuntime, Volume};
 use safefs::remove;
 use types::last_copy::{self, Deletion, LastCopy, Permit};
@@ -43,7 +43,7 @@ impl Node {
         let _ = remove(&self.scratch_dir());
         let copies = fs::read_dir(self.copies_dir()).into_iter().flatten().flatten();
         let copies: Vec<PathBuf> = copies.map(|dir| dir.path().join(COPY)).collect();
-        if let Err(error) = copy::finish_group_commits(&copies) {
+        if let Err(error) = replication::finish_group_commits(&copies) {
             tracing::warn!(%error, "cannot finish the last sync of a group of volumes");
         }
         let copies = copies.iter().filter_map(|dir| Replica::peek(dir).ok()?);

@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use base::Millis;
-use copy::frame::{Frame, Head};
-use copy::{Received, Replica, Reusable, commit_round, is_other_directory, receive, welcome};
-use ports::peers::PeerStream;
-use ports::volumes::Word;
+use interfaces::peers::PeerStream;
+use interfaces::volumes::Word;
+use replication::frame::{Frame, Head};
+use replication::{
+    Received, Replica, Reusable, commit_round, is_other_directory, receive, welcome,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 use types::last_copy::{self, Deletion};

@@ -4,10 +4,10 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use copy::frame::{Frame, Head};
-use copy::{Round, Sender};
-use ports::peers::PeerStream;
-use ports::volumes::HolderAnswer;
+use interfaces::peers::PeerStream;
+use interfaces::volumes::HolderAnswer;
+use replication::frame::{Frame, Head};
+use replication::{Round, Sender};
 use runtime::VolumeWriters;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use types::{NodeId, ReplicaState, Volume, VolumePhase};

@@ -14,7 +14,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use ports::volumes::VolumeOrder;
+use interfaces::volumes::VolumeOrder;
 use runtime::Volume;
 use types::{Findings, JobOutcome, VolumeAction, VolumeJob, VolumePhase};
 

@@ -26,8 +26,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use base::Millis;
-use ports::Clock;
-use ports::volumes::{HolderAnswer, OpenPeer, VolumeLinks, VolumeOrder};
+use interfaces::Clock;
+use interfaces::volumes::{HolderAnswer, OpenPeer, VolumeLinks, VolumeOrder};
 use runtime::ContainerRuntime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;

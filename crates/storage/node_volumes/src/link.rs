@@ -8,8 +8,8 @@ use std::fmt::Display;
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
-use copy::{Changes, Touched, Writers};
-use ports::peers::PeerStream;
+use interfaces::peers::PeerStream;
+use replication::{Changes, Touched, Writers};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;

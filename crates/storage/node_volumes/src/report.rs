@@ -91,7 +91,7 @@ impl Node {
         };
         let local = all.into_iter().filter(|volume| !volume.anonymous).map(shown).collect();
         let free_bytes =
-            if is_readable { copy::free_bytes(self.runtime.volumes_dir())? } else { 0 };
+            if is_readable { replication::free_bytes(self.runtime.volumes_dir())? } else { 0 };
         self.report.send_modify(|report| {
             let (replicas, removed) = (self.replicas(), removed.into_iter().collect());
             *report =

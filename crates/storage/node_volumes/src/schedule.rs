@@ -8,8 +8,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use copy::{Round, Sender, Verdict};
-use ports::volumes::VolumeOrder;
+use interfaces::volumes::VolumeOrder;
+use replication::{Round, Sender, Verdict};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use types::{NodeId, ReplicaState, Volume, VolumePhase};

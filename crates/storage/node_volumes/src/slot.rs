@@ -8,9 +8,9 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use base::{Millis, Timestamp};
-use copy::frame::Head;
-use copy::{Checksums, Round};
-use ports::volumes::{VolumeOrder, Word};
+use interfaces::volumes::{VolumeOrder, Word};
+use replication::frame::Head;
+use replication::{Checksums, Round};
 use tokio::sync::{mpsc, watch};
 use types::{JobOutcome, NodeId, ReplicaState, VolumeId};
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Error, Result, bail, ensure};
-use engine::{Body, Line};
+use docker_api::{Body, Line};
 use http::Request;
 use http_body_util::BodyExt as _;
 use integration::{IMAGE, joined};
@@ -121,7 +121,8 @@ impl AskedDaemon {
                 });
                 let request = Request::post("/v1.41/services/create");
                 let request = request.header("content-type", "application/json");
-                let answer = line.send(request.body(engine::text(spec.to_string()).into_body())?);
+                let answer =
+                    line.send(request.body(docker_api::text(spec.to_string()).into_body())?);
                 let answer = answer.await.map_err(|unsent| unsent.error)?;
                 let status = answer.status();
                 let body =

@@ -113,8 +113,9 @@ fn server_round(engine: &Engine, dir: &Path) -> Result<[f64; 5]> {
 }
 
 async fn events(socket: &Path, dir: &Path) -> Result<Vec<Event>> {
-    let mut line = engine::Line::open(tokio::net::UnixStream::connect(socket).await?).await?;
-    let taken = line.take_over(http::Request::post("/grpc").body(engine::Body::default())?).await;
+    let mut line = docker_api::Line::open(tokio::net::UnixStream::connect(socket).await?).await?;
+    let taken =
+        line.take_over(http::Request::post("/grpc").body(docker_api::Body::default())?).await;
     let (_, stream) = taken.ok().and_then(Result::ok).context("/grpc is refused")?;
     let options = buildkit::client::Options {
         directories: ["context", "dockerfile"].map(|name| (name.to_owned(), dir.to_owned())).into(),

@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-use ports::runtime::{ContainerConfig, ContainerState, Runtime};
+use interfaces::runtime::{ContainerConfig, ContainerState, Runtime};
 use runtime::ContainerRuntime;
 use types::{ContainerSpec, Healthcheck};
 

@@ -10,7 +10,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::StreamExt;
-use ports::runtime::{ContainerConfig, ContainerState, PullItem, Runtime};
+use interfaces::runtime::{ContainerConfig, ContainerState, PullItem, Runtime};
 use runtime::{ContainerRuntime, ExecConfig, Options};
 use serde_json::json;
 use types::ContainerSpec;

@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use integration::{IMAGE, program};
+use interfaces::network::{ContainerNetwork, Network};
 use netd::{Client, Container, Forward};
-use ports::network::{ContainerNetwork, Network};
 use types::{Attachment, EndpointMode, EndpointPart, NetworkMapUpdate, ServicePart};
 
 pub(crate) use self::asker::question;

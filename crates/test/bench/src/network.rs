@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use datapath::DataPath;
+use interfaces::network::{ContainerNetwork, Network};
 use netd::{Client, Container, Forward};
-use ports::network::{ContainerNetwork, Network};
 use tokio::sync::oneshot;
 use types::{Attachment, EndpointPart, NetworkMapUpdate, ServicePart};
 

@@ -10,7 +10,7 @@ use std::time::Instant;
 use anyhow::{Context, Result, bail, ensure};
 use futures::StreamExt;
 use integration::{Layer, Registry, make_layout};
-use ports::runtime::{PullItem, Runtime};
+use interfaces::runtime::{PullItem, Runtime};
 
 use crate::containers::open;
 use crate::figure::{Figure, MEBI, median};

@@ -64,8 +64,8 @@ pub fn seeds(target: &str) -> Vec<Vec<u8>> {
         "api_query" => texts(&API_QUERIES),
         "api_frames" => vec![
             [
-                engine::frame(engine::Stream::Stdout, &[b"a\n"]),
-                engine::frame(engine::Stream::Stderr, &[b""]),
+                docker_api::frame(docker_api::Stream::Stdout, &[b"a\n"]),
+                docker_api::frame(docker_api::Stream::Stderr, &[b""]),
             ]
             .concat(),
         ],
@@ -264,10 +264,15 @@ fn cluster_file() -> Option<Vec<u8>> {
 }
 
 fn copy_frame() -> Vec<u8> {
-    let dir =
-        |parent| copy::Entry { parent, name: ".a".into(), mode: 0o40_755, ..Default::default() };
-    let (tree, mut bytes) = (copy::Tree { entries: [0, 0, 1].map(dir).into() }, Vec::new());
-    copy::frame::Frame::End(copy::frame::State { tree, ..Default::default() }).encode(&mut bytes);
+    let dir = |parent| replication::Entry {
+        parent,
+        name: ".a".into(),
+        mode: 0o40_755,
+        ..Default::default()
+    };
+    let (tree, mut bytes) = (replication::Tree { entries: [0, 0, 1].map(dir).into() }, Vec::new());
+    replication::frame::Frame::End(replication::frame::State { tree, ..Default::default() })
+        .encode(&mut bytes);
     bytes
 }
 

@@ -7,9 +7,9 @@
 use std::path::Path;
 
 use base::{Id, Timestamp};
-use engine::object::create::CreateRequest;
-use engine::object::{Init, NetworkRequest};
-use engine::{Frames, Query};
+use docker_api::object::create::CreateRequest;
+use docker_api::object::{Init, NetworkRequest};
+use docker_api::{Frames, Query};
 use pki::JoinToken;
 use shim::proto::Decoder;
 use tunnel::{Coalescer, Offload, OffloadHeader};
@@ -73,16 +73,16 @@ pub fn target(name: &str) -> Target {
 
 /// Whatever is read is written so that it reads as the same.
 fn api_body(bytes: &[u8]) {
-    if let Ok(spec) = engine::read::<ServiceSpec>(bytes) {
+    if let Ok(spec) = docker_api::read::<ServiceSpec>(bytes) {
         drop(spec.check_volumes(types::limits::FORMAT_LEVEL));
         let written = serde_json::to_vec(&spec).expect("a spec is written");
-        let read: ServiceSpec = engine::read(&written).expect("what was written is read");
+        let read: ServiceSpec = docker_api::read(&written).expect("what was written is read");
         assert_eq!(serde_json::to_vec(&read).expect("and again"), written);
     }
-    if let Ok(request) = engine::read::<NetworkRequest>(bytes) {
+    if let Ok(request) = docker_api::read::<NetworkRequest>(bytes) {
         drop(request.spec());
     }
-    drop(engine::read::<Init>(bytes).map(|init| init.spec.over(&ClusterSpec::default())));
+    drop(docker_api::read::<Init>(bytes).map(|init| init.spec.over(&ClusterSpec::default())));
 }
 
 /// The bytes before a NUL are `.env`, and those after it every other file.
@@ -127,11 +127,11 @@ fn dockerfile(bytes: &[u8]) {
 
 /// An accepted request is stored as JSON, and must come back the same.
 fn container_request(bytes: &[u8]) {
-    let Ok(mut request) = engine::read(bytes).and_then(CreateRequest::parse) else { return };
+    let Ok(mut request) = docker_api::read(bytes).and_then(CreateRequest::parse) else { return };
     let features = runtime::HostFeatures { cpus: "0-3".into(), ..Default::default() };
-    if keeper::request::check(&mut request, &features).is_ok() {
+    if standalone::request::check(&mut request, &features).is_ok() {
         let CreateRequest { config, host, .. } = request;
-        let settings = keeper::Settings { config, host, ..Default::default() };
+        let settings = standalone::Settings { config, host, ..Default::default() };
         let written = serde_json::to_vec(&settings).expect("settings are written");
         assert_eq!(serde_json::from_slice(&written).ok(), Some(settings));
     }
@@ -140,10 +140,10 @@ fn container_request(bytes: &[u8]) {
 fn api_query(bytes: &[u8]) {
     let query = Query::parse(&String::from_utf8_lossy(bytes));
     drop(query.filters(&["name", "label", "until"]).map(|filters| {
-        drop(engine::until(&filters, Timestamp(0)));
+        drop(docker_api::until(&filters, Timestamp(0)));
         filters.labels("label", &Labels::new())
     }));
-    drop(engine::moment(&query, "since", Timestamp(0)));
+    drop(docker_api::moment(&query, "since", Timestamp(0)));
 }
 
 fn api_frames(bytes: &[u8]) {
@@ -152,7 +152,7 @@ fn api_frames(bytes: &[u8]) {
         frames.add(piece);
         while let Ok(Some((stream, line))) = frames.take() {
             let mut again = Frames::default();
-            again.add(&engine::frame(stream, &[&line]));
+            again.add(&docker_api::frame(stream, &[&line]));
             assert_eq!(again.take(), Ok(Some((stream, line))));
         }
     }
@@ -209,7 +209,7 @@ fn cluster_file(bytes: &[u8]) {
 }
 
 fn copy_frame(bytes: &[u8]) {
-    if let Ok(copy::frame::Frame::End(state)) = copy::frame::Frame::parse(bytes)
+    if let Ok(replication::frame::Frame::End(state)) = replication::frame::Frame::parse(bytes)
         && state.tree.check().is_ok()
     {
         for path in (0..state.tree.entries.len()).map(|at| state.tree.path(at)) {

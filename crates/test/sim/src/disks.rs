@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 
 use agent::VolumeEnds;
 use base::{Millis, Timestamp};
-use ports::volumes::{Directory, Word};
+use interfaces::volumes::{Directory, Word};
 use testkit::fake::SimClock;
 use types::last_copy::{self, Deletion};
 use types::{JobOutcome, NodeId, ReplicaState, Volume, VolumeId, VolumePhase};
@@ -228,7 +228,7 @@ impl Disks {
 
 impl Node {
     fn own_time(&self) -> Millis {
-        ports::Clock::monotonic(&self.clock)
+        interfaces::Clock::monotonic(&self.clock)
     }
 
     fn records(&self) -> Vec<Volume> {

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base::{IdSource, Millis};
-use ports::store::{Applied, Leadership, ProposeError, Store};
-use ports::{ChangeLog, Cursor, Latencies};
+use interfaces::store::{Applied, Leadership, ProposeError, Store};
+use interfaces::{ChangeLog, Cursor, Latencies};
 use state::{Member, Proposal, Snapshot};
 use testkit::fake::Gate;
 use tokio::sync::watch;

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use agent::LogUplink;
 use base::IdSource;
+use interfaces::{Link, LinkError, SessionDialer};
 use manager::DispatcherHandle;
-use ports::{Link, LinkError, SessionDialer};
 use testkit::fake::Gate;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;

@@ -16,9 +16,9 @@ use std::sync::Arc;
 
 use agent::{Agent, Options, TaskDb};
 use base::{Id, IdSource, Millis};
+use interfaces::Clock;
+use interfaces::store::Store;
 use manager::{Dispatcher, Timing};
-use ports::Clock;
-use ports::store::Store;
 use state::{Author, Change, ChangeSet, Proposal, Snapshot};
 use testkit::fake::{Gate, Host, SimClock};
 use tokio::sync::watch;

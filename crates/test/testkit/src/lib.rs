@@ -5,9 +5,9 @@
 //! Does not know: any decider. Never a normal dependency of anything that ships.
 //! Invariant: the same text gives the same snapshot, identities included.
 
-#[cfg(feature = "ports")]
+#[cfg(feature = "interfaces")]
 pub mod conformance;
-#[cfg(feature = "ports")]
+#[cfg(feature = "interfaces")]
 pub mod fake;
 mod fixture;
 mod harness;

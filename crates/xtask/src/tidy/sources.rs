@@ -193,8 +193,12 @@ const FUNCTION_LINES_MAX: usize = 70;
 /// A table of cases may be longer than code, within reason.
 const TEST_LINES_MAX: usize = 140;
 /// The only crates that may call into the kernel or C directly.
-const UNSAFE_ALLOWED: &[&str] =
-    &["crates/containers/runtime", "crates/containers/shim", "crates/network/datapath", "crates/network/tunnel"];
+const UNSAFE_ALLOWED: &[&str] = &[
+    "crates/containers/runtime",
+    "crates/containers/shim",
+    "crates/network/datapath",
+    "crates/network/tunnel",
+];
 
 #[cfg(test)]
 mod tests {

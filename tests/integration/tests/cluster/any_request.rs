@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use engine::{Body, Line, escaped};
+use docker_api::{Body, Line, escaped};
 use http::{Request, StatusCode};
 use integration::{Host, IMAGE, joined};
 use serde_json::{Value, json};
@@ -153,7 +153,7 @@ fn request(dice: &mut Dice) -> (String, Request<Body>) {
     let (path, mut body) = dice.pick(&bodies).clone();
     (0..=dice.below(3)).for_each(|_| dice.bend(&mut body));
     let text = body.to_string();
-    let sent = engine::text(text.clone()).into_body();
+    let sent = docker_api::text(text.clone()).into_body();
     let request = Request::post(path).header("content-type", "application/json").body(sent);
     (format!("POST {path} {text}"), request.unwrap())
 }

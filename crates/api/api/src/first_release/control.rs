@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::pin::Pin;
 
-use engine::Body;
+use docker_api::Body;
 use futures::{Stream, StreamExt};
 use http::{Request as HttpRequest, Response as HttpResponse};
 use http_body_util::Limited;
@@ -65,10 +65,10 @@ async fn answer_client(
     let (head, body) = request.into_parts();
     let reads = reads(head.uri.path().rsplit('/').next().unwrap_or_default());
     // Each call sends one message, which may have to be sent again.
-    let body = engine::boxed(Limited::new(body, wire::MESSAGE_BYTES_MAX));
-    let message = engine::whole(body).await?;
+    let body = docker_api::boxed(Limited::new(body, wire::MESSAGE_BYTES_MAX));
+    let message = docker_api::whole(body).await?;
     let call = || {
-        let mut request = HttpRequest::new(engine::full(message.clone()));
+        let mut request = HttpRequest::new(docker_api::full(message.clone()));
         *request.method_mut() = head.method.clone();
         *request.uri_mut() = head.uri.clone();
         *request.headers_mut() = head.headers.clone();
@@ -86,7 +86,7 @@ async fn answer_client(
         let asked = channel.oneshot(call().map(tonic::body::Body::new));
         match unless_replaced(asked, replaced).await {
             Some(Ok(answer)) => {
-                let answer = answer.map(engine::boxed);
+                let answer = answer.map(docker_api::boxed);
                 let is_away = fault_in(&answer).is_some_and(|fault| is_unavailable(&fault));
                 if !(reads && is_away) {
                     return Ok(answer);
@@ -116,7 +116,7 @@ async fn serve(cluster: ClusterApi, request: HttpRequest<Body>) -> HttpResponse<
         .max_decoding_message_size(wire::MESSAGE_BYTES_MAX)
         .max_encoding_message_size(usize::MAX);
     let Ok::<_, Infallible>(response) = service.call(request).await;
-    response.map(engine::boxed)
+    response.map(docker_api::boxed)
 }
 
 struct ControlApi {

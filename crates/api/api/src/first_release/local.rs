@@ -8,7 +8,9 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt};
-use ports::runtime::{ContainerState, ImageRecord, PullItem, RegistryAuth, Runtime, RuntimeError};
+use interfaces::runtime::{
+    ContainerState, ImageRecord, PullItem, RegistryAuth, Runtime, RuntimeError,
+};
 use tonic::{Request, Response, Status, Streaming};
 use types::{Availability, ClusterSpec, Fault, NetworkSpec};
 use wire::status_of;

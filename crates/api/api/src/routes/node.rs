@@ -18,7 +18,7 @@ pub(crate) mod space;
 pub(crate) mod system;
 pub(crate) mod volumes;
 
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use tracing::Instrument as _;
 use types::{ErrorCode, Fault};
 

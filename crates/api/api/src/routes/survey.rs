@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::{Answer, ApiRequest, Body, Line};
+use docker_api::{Answer, ApiRequest, Body, Line};
 use futures::{Stream, StreamExt};
 use http::{Request, StatusCode};
 use manager::api::find;
@@ -21,7 +21,7 @@ use crate::server::Server;
 
 pub(crate) async fn node_usage(server: Server, request: ApiRequest) -> Answer {
     let service = Some(request.query.get("service")).filter(|id| !id.is_empty());
-    Ok(engine::json(&server.sampler().report(span(&request)?, service)))
+    Ok(docker_api::json(&server.sampler().report(span(&request)?, service)))
 }
 
 /// The sum of all services on all nodes, unless `service` or `node` names one.
@@ -44,13 +44,13 @@ pub(crate) async fn usage(turn: Turn, request: ApiRequest) -> Answer {
         }
     }
     sum.missing.sort();
-    Ok(engine::json(&sum))
+    Ok(docker_api::json(&sum))
 }
 
 /// Without their options, which may hold the password of a file server.
 pub(crate) async fn node_volumes(node: Arc<membership::Node>, _: ApiRequest) -> Answer {
     let volumes = node.runtime.volumes().map_err(|error| super::fault(&error))?;
-    Ok(engine::list(volumes.into_iter().map(move |volume| {
+    Ok(docker_api::list(volumes.into_iter().map(move |volume| {
         let is_used = node.runtime.is_volume_used(&volume.name);
         json!({ "Name": volume.name, "Created": volume.created_at_ms, "InUse": is_used })
     })))
@@ -67,7 +67,7 @@ pub(crate) async fn volumes(turn: Turn, request: ApiRequest) -> Answer {
         }
     }
     missing.sort();
-    Ok(engine::json(&json!({ "Nodes": nodes, "Missing": missing })))
+    Ok(docker_api::json(&json!({ "Nodes": nodes, "Missing": missing })))
 }
 
 fn span(request: &ApiRequest) -> Result<Span, Fault> {
@@ -107,8 +107,8 @@ async fn ask<T: DeserializeOwned>(api: &ClusterApi, node: NodeId, path: &str) ->
     let request = Request::get(path).body(Body::default())?;
     let (head, body) = line.send(request).await.map_err(|unsent| unsent.error)?.into_parts();
     anyhow::ensure!(head.status != StatusCode::NOT_FOUND, "it runs an older release");
-    let bytes = engine::whole_up_to(body, ANSWER_BYTES_MAX).await?;
-    anyhow::ensure!(head.status.is_success(), engine::fault_of(head.status, &bytes));
+    let bytes = docker_api::whole_up_to(body, ANSWER_BYTES_MAX).await?;
+    anyhow::ensure!(head.status.is_success(), docker_api::fault_of(head.status, &bytes));
     Ok(serde_json::from_slice(&bytes)?)
 }
 

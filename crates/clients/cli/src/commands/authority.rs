@@ -3,7 +3,7 @@
 //! Owns: showing the authority, and how far the nodes are while another one takes over.
 //! Does not know: how a node follows.
 
-use engine::object::{Node, Swarm};
+use docker_api::object::{Node, Swarm};
 
 use super::follow::{Waiting, follow};
 use super::print_line;

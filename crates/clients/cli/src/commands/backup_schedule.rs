@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use base::Timestamp;
-use engine::Body;
-use engine::object::ClusterBackupStatus;
+use docker_api::Body;
+use docker_api::object::ClusterBackupStatus;
 use http::Method;
 use serde_json::Value;
 

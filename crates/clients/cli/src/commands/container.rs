@@ -13,7 +13,7 @@ pub(super) mod prune;
 pub(crate) mod run;
 
 use clap::Subcommand;
-use engine::escaped;
+use docker_api::escaped;
 
 use super::{copy, exec, inside, inspect};
 use crate::args::Pruning;

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use engine::{Body, escaped};
+use docker_api::{Body, escaped};
 use http::{Method, Response, header};
 use serde::Deserialize;
 use tokio::sync::mpsc;
@@ -212,7 +212,7 @@ fn from_thread(write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'st
         }
     });
     let pieces = tokio_stream::wrappers::ReceiverStream::new(receiver);
-    engine::stream("application/x-tar", pieces).into_body()
+    docker_api::stream("application/x-tar", pieces).into_body()
 }
 
 struct Sent(mpsc::Sender<io::Result<Bytes>>);

@@ -8,8 +8,8 @@ use std::io::{Read, Write};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
-use engine::escaped;
-use engine::object::{Created, Data, DataSpec, Driver};
+use docker_api::escaped;
+use docker_api::object::{Created, Data, DataSpec, Driver};
 use serde_json::json;
 
 use super::{Failures, now, print_inspected, print_line, wanted};

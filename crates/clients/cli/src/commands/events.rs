@@ -2,7 +2,7 @@
 //!
 //! Owns: the form of a line, docker's. Does not know: what happens.
 
-use engine::object::Event;
+use docker_api::object::Event;
 use http::Method;
 
 use super::logs::moment;
@@ -33,7 +33,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Events) -> Result<(), CliErr
     };
     let times = [moment("since", &args.since)?, moment("until", &args.until)?].concat();
     let path = wanted(&args.filters).of(&format!("/events?{}", times.trim_start_matches('&')));
-    let answer = daemon.send(request(Method::GET, &path, engine::Body::default())?).await?;
+    let answer = daemon.send(request(Method::GET, &path, docker_api::Body::default())?).await?;
     let mut lines = Lines::of(answer);
     while let Some(event) = lines.next::<Event>().await? {
         let object = || serde_json::to_value(&event).map_err(|error| CliError::senseless(&error));
@@ -57,7 +57,7 @@ fn line(event: &Event) -> String {
 
 #[cfg(test)]
 mod tests {
-    use engine::object::Actor;
+    use docker_api::object::Actor;
 
     use super::*;
 

@@ -6,8 +6,8 @@
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
-use engine::escaped;
-use engine::object::Created;
+use docker_api::escaped;
+use docker_api::object::Created;
 use serde::Deserialize;
 use serde_json::json;
 

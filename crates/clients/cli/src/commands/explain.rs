@@ -4,8 +4,8 @@
 //! Does not know: any reason; the managers give them.
 //! Invariant: `self` stands for the node whose socket is asked.
 
-use engine::escaped;
-use engine::object::Info;
+use docker_api::escaped;
+use docker_api::object::Info;
 use serde::Deserialize;
 
 use super::print_line;

@@ -18,8 +18,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE;
 use bytes::Bytes;
 use clap::Subcommand;
-use engine::escaped;
-use engine::object::{History as Step, ImageSummary, Progress};
+use docker_api::escaped;
+use docker_api::object::{History as Step, ImageSummary, Progress};
 use http::{HeaderValue, Method, Response, header};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 use serde::Deserialize;
@@ -201,7 +201,8 @@ async fn upload(
 ) -> Result<Vec<String>, CliError> {
     let (sender, receiver) = mpsc::channel(CHUNKS_AHEAD);
     let reader = tokio::task::spawn_blocking(move || send_chunks(source, &sender));
-    let archive = engine::stream("application/x-tar", ReceiverStream::new(receiver)).into_body();
+    let archive =
+        docker_api::stream("application/x-tar", ReceiverStream::new(receiver)).into_body();
     let mut request = request(Method::POST, path, archive)?;
     let kind = HeaderValue::from_static("application/x-tar");
     request.headers_mut().insert(header::CONTENT_TYPE, kind);
@@ -241,7 +242,7 @@ fn send_chunks(
 }
 
 /// Shows progress until the stream ends; gives the lines that are the result.
-async fn follow(answer: Response<engine::Body>, quiet: bool) -> Result<Vec<String>, CliError> {
+async fn follow(answer: Response<docker_api::Body>, quiet: bool) -> Result<Vec<String>, CliError> {
     let (mut lines, mut bars, mut said) = (Lines::of(answer), Bars::new(quiet), Vec::new());
     while let Some(line) = lines.next::<Progress>().await? {
         match line {

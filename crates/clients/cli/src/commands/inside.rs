@@ -5,9 +5,9 @@
 
 use std::io::{IsTerminal, Write};
 
-use engine::escaped;
-use engine::object::ContainerSummary;
-use engine::object::stats::ContainerStats;
+use docker_api::escaped;
+use docker_api::object::ContainerSummary;
+use docker_api::object::stats::ContainerStats;
 use futures::future::join_all;
 use serde::Deserialize;
 use serde_json::json;

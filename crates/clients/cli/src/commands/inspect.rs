@@ -4,7 +4,7 @@
 //! Invariant: what one kind does not have is looked for among the next; any other error ends it.
 
 use clap::ValueEnum;
-use engine::escaped;
+use docker_api::escaped;
 use serde_json::Value as Json;
 use types::ErrorCode;
 

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use base::{Millis, Timestamp};
 use bytes::Bytes;
-use engine::{Frames, LogPosition, Query, Stream, escaped};
+use docker_api::{Frames, LogPosition, Query, Stream, escaped};
 use http::{Method, Response};
 use types::ErrorCode;
 
@@ -60,13 +60,14 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Logs) -> Result<(), CliError
     let mut was_answered = false;
     loop {
         let path = path(args, tail, since);
-        let ended = match daemon.send(request(Method::GET, &path, engine::Body::default())?).await {
-            Ok(answer) => {
-                was_answered = true;
-                printer.print_all(answer, &mut lost).await
-            }
-            Err(error) => Err(error),
-        };
+        let ended =
+            match daemon.send(request(Method::GET, &path, docker_api::Body::default())?).await {
+                Ok(answer) => {
+                    was_answered = true;
+                    printer.print_all(answer, &mut lost).await
+                }
+                Err(error) => Err(error),
+            };
         let Err(error) = ended else { return Ok(()) };
         // The leader carries the lines: with another one they go on where they ended.
         let is_passing = error.is_lost
@@ -145,7 +146,7 @@ struct Printer<'a> {
 impl Printer<'_> {
     async fn print_all(
         &mut self,
-        answer: Response<engine::Body>,
+        answer: Response<docker_api::Body>,
         lost: &mut Option<Instant>,
     ) -> Result<(), CliError> {
         let (mut body, mut frames) = (answer.into_body(), Frames::default());

@@ -130,7 +130,7 @@ pub(crate) fn print_line(text: impl std::fmt::Display) -> Result<(), CliError> {
     print(&format!("{text}\n"))
 }
 
-fn print_warnings(answer: &engine::object::Created) {
+fn print_warnings(answer: &docker_api::object::Created) {
     answer.warnings.iter().flatten().for_each(|warning| eprintln!("WARNING: {warning}"));
 }
 

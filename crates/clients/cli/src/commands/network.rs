@@ -9,8 +9,8 @@ use std::io;
 use std::net::IpAddr;
 
 use clap::Subcommand;
-use engine::escaped;
-use engine::object::{self, Created, Network, NetworkRequest};
+use docker_api::escaped;
+use docker_api::object::{self, Created, Network, NetworkRequest};
 use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::json;

@@ -5,8 +5,8 @@
 //! Invariant: what is wrong is in the answer and in the exit code, whatever the format.
 
 use base::Millis;
-use engine::escaped;
-use engine::object::{CheckLine, CheckProgress, CheckedPath, TunnelStatus};
+use docker_api::escaped;
+use docker_api::object::{CheckLine, CheckProgress, CheckedPath, TunnelStatus};
 use http::Method;
 use serde_json::json;
 
@@ -21,7 +21,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Check) -> Result<(), CliErro
     let networks = args.networks.iter().map(|name| format!("&network={}", escaped(name)));
     let path =
         format!("/shoal/networks/check?onlyBad={}{}", args.quiet, networks.collect::<String>());
-    let answer = daemon.send(request(Method::GET, &path, engine::Body::default())?).await?;
+    let answer = daemon.send(request(Method::GET, &path, docker_api::Body::default())?).await?;
     let mut lines = Lines::of(answer);
     let mut progress = StatusLine::new(Elsewhere::Nothing);
     let (mut rows, mut bad) = (Vec::new(), 0);

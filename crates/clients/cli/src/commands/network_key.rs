@@ -2,7 +2,7 @@
 //!
 //! Owns: how far the nodes are. Does not know: how a node changes its key.
 
-use engine::object::NetworkKeys;
+use docker_api::object::NetworkKeys;
 
 use super::follow::{Waiting, follow};
 use super::print_line;
@@ -71,7 +71,7 @@ const NAMED_MAX: usize = 3;
 
 #[cfg(test)]
 mod tests {
-    use engine::object::KeyLag;
+    use docker_api::object::KeyLag;
 
     use super::*;
 

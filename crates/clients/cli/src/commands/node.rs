@@ -5,8 +5,8 @@
 //! Invariant: `self` stands for the node whose socket is asked, wherever a node is named.
 
 use clap::Subcommand;
-use engine::escaped;
-use engine::object::{Info, Node};
+use docker_api::escaped;
+use docker_api::object::{Info, Node};
 use serde_json::{Value as Json, json};
 use types::{ErrorCode, NodeRole, NodeSpec};
 

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use engine::escaped;
-use engine::object::{Distribution, Image, familiar};
+use docker_api::escaped;
+use docker_api::object::{Distribution, Image, familiar};
 use http::{HeaderValue, Method};
 use types::ImageName;
 
@@ -71,7 +71,7 @@ async fn is_loaded(daemon: &mut Daemon, image: &str) -> bool {
 
 async fn look_up(daemon: &mut Daemon, image: &str, login: Option<&HeaderValue>) -> Option<String> {
     let path = format!("/distribution/{}/json", escaped(image));
-    let mut asked = request(Method::GET, &path, engine::Body::default()).ok()?;
+    let mut asked = request(Method::GET, &path, docker_api::Body::default()).ok()?;
     if let Some(login) = login {
         asked.headers_mut().insert(REGISTRY_LOGIN, login.clone());
     }

@@ -3,7 +3,7 @@
 //! Owns: those few fields. Does not know: who reads them: programs that were written for them.
 //! Invariant: all other fields are printed as they come.
 
-use engine::object::task_of_container;
+use docker_api::object::task_of_container;
 use serde_json::{Map, Value as Json};
 
 /// Virtual addresses stand without the length of their subnet's prefix.
@@ -44,7 +44,7 @@ mod tests {
         assert_eq!(service(json!({ "ID": "x" })), json!({ "ID": "x" }));
         let task = types::TaskId::MAX;
         let with = |id: String| json!({ "Containers": { id.clone(): { "EndpointID": id } } });
-        let shown = network(with(engine::object::container_id(task)));
+        let shown = network(with(docker_api::object::container_id(task)));
         assert_eq!(shown, with(task.to_string()));
     }
 }

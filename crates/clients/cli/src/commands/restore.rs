@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum as _;
-use engine::{Body, escaped};
+use docker_api::{Body, escaped};
 use http::{HeaderValue, Method, Response};
 use serde::Deserialize;
 use serde_json::Value;
@@ -177,7 +177,7 @@ pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), C
         ("from", from.as_deref()),
     ]);
     let path = format!("/shoal/swarm/restore?{options}");
-    let answer: Value = read(send(daemon, &path, &key, engine::full(file)).await?).await?;
+    let answer: Value = read(send(daemon, &path, &key, docker_api::full(file)).await?).await?;
     answer["Source"].as_str().filter(|source| !source.is_empty()).map_or(Ok(()), print_line)?;
     print_line("The swarm is restored: this node is its only manager.")?;
     let hours = types::limits::RESTORE_WINDOW.0 / 3_600_000;

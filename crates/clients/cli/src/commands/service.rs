@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use clap::Subcommand;
-use engine::escaped;
-use engine::object::{self, Created, Data, Network, ServiceStatus};
+use docker_api::escaped;
+use docker_api::object::{self, Created, Data, Network, ServiceStatus};
 use http::HeaderValue;
 use serde_json::{Value as Json, json};
 use types::{ErrorCode, Service, ServiceMode, ServiceSpec};

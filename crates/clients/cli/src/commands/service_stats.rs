@@ -3,7 +3,7 @@
 //! Owns: its table and charts. Does not know: how usage is measured.
 //! Invariant: a node that is missing from the sums is named.
 
-use engine::{escaped, object};
+use docker_api::{escaped, object};
 use usage::{ClusterReport, Load, Report};
 
 use super::{print, print_line};

@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::io::{IsTerminal, Read, Write};
 
-use engine::{Frames, HijackedStream, Stream};
+use docker_api::{Frames, HijackedStream, Stream};
 use futures::StreamExt;
 use futures::stream::{BoxStream, SelectAll, poll_fn};
 use http::Method;

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use clap::Subcommand;
-use engine::object::{ContainerSummary, ImageSummary};
+use docker_api::object::{ContainerSummary, ImageSummary};
 use http::Method;
 use serde::Deserialize;
 use serde_json::json;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use compose::Project;
 use compose::stack::NAMESPACE;
-use engine::object;
+use docker_api::object;
 use http::Method;
 use serde_json::{Value as Json, json};
 

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use base::Millis;
 use clap::{Subcommand, ValueEnum};
-use engine::escaped;
-use engine::object::{self, Info};
+use docker_api::escaped;
+use docker_api::object::{self, Info};
 use types::{ClusterSpec, ErrorCode};
 
 use super::{authority, network_key, print, print_line, restore};

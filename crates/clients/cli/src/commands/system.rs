@@ -10,7 +10,7 @@ use std::os::unix::net::UnixStream;
 
 use clap_complete::Shell;
 use clap_complete::env::Shells;
-use engine::object::{Info, Version};
+use docker_api::object::{Info, Version};
 use serde_json::{Value as Json, json};
 use types::ClusterSpec;
 
@@ -300,7 +300,7 @@ fn swarm_lines(info: &Info) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use engine::object::{LocalSwarm, Swarm};
+    use docker_api::object::{LocalSwarm, Swarm};
 
     use super::*;
 

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use base::Timestamp;
-use engine::object;
+use docker_api::object;
 use serde_json::json;
 use types::{Slot, Task, TaskSpec};
 

@@ -7,7 +7,7 @@
 use std::sync::{Arc, Mutex};
 
 use clap::Parser;
-use engine::{Body, Origin, refused};
+use docker_api::{Body, Origin, refused};
 use http::{Request, Response};
 use http_body_util::BodyExt;
 use serde_json::{Value as Json, json};
@@ -43,16 +43,16 @@ impl Fake {
         let answered = match (head.method.as_str(), path.as_str()) {
             ("POST", "/images/load") => {
                 seen.archive_bytes = bytes.len();
-                Ok(engine::json(&json!({ "stream": "Loaded image: a:1\n" })))
+                Ok(docker_api::json(&json!({ "stream": "Loaded image: a:1\n" })))
             }
             ("POST", "/swarm/join") => {
                 Err(Fault::invalid("--token", "A valid join token is necessary")
                     .hint("ask a manager for one"))
             }
-            ("POST", "/shoal/network-key/rotate") => Ok(engine::json(&keys(true))),
+            ("POST", "/shoal/network-key/rotate") => Ok(docker_api::json(&keys(true))),
             ("GET", "/shoal/network-key") => {
                 seen.asked_keys += 1;
-                Ok(engine::json(&keys(seen.asked_keys < 2)))
+                Ok(docker_api::json(&keys(seen.asked_keys < 2)))
             }
             ("GET", "/shoal/networks/check") => {
                 let problem = if asked.contains("network=") { "no answer" } else { "" };
@@ -60,7 +60,7 @@ impl Fake {
                     json!({ "Progress": { "Asked": 1, "Answered": 1 } }),
                     json!({ "Path": { "Network": "back", "Problem": problem } }),
                 ];
-                Ok(engine::lines(tokio_stream::iter(lines)))
+                Ok(docker_api::lines(tokio_stream::iter(lines)))
             }
             (_, path) if path.starts_with("/services") => seen.services(path, body),
             (_, path) if path.starts_with("/networks") => {
@@ -68,15 +68,15 @@ impl Fake {
                 seen.updates.extend(path.ends_with("/connect").then_some(body));
                 networks(head.method.as_str(), path)
             }
-            ("GET", "/containers/box/json") => Ok(engine::json(&json!({ "Id": "box" }))),
+            ("GET", "/containers/box/json") => Ok(docker_api::json(&json!({ "Id": "box" }))),
             ("POST", "/containers/box/attach") => {
                 Err(Fault::new(ErrorCode::Conflict, format!("a body of {} bytes", bytes.len())))
             }
-            ("GET", "/tasks") => Ok(engine::json(&json!([]))),
+            ("GET", "/tasks") => Ok(docker_api::json(&json!([]))),
             ("GET", "/shoal/logs") => {
                 seen.asked.push(asked);
-                let warning = engine::frame(engine::Stream::System, &[b"node h2 is away"]);
-                Ok(engine::text(warning))
+                let warning = docker_api::frame(docker_api::Stream::System, &[b"node h2 is away"]);
+                Ok(docker_api::text(warning))
             }
             _ => Err(Fault::new(ErrorCode::Unimplemented, asked)),
         };
@@ -85,21 +85,21 @@ impl Fake {
 }
 
 impl ReceivedRequests {
-    fn services(&mut self, path: &str, body: Json) -> engine::Answer {
+    fn services(&mut self, path: &str, body: Json) -> docker_api::Answer {
         match path.strip_prefix("/services/") {
             Some("create") => {
                 self.created = body;
-                Ok(engine::created(&json!({ "ID": ID })))
+                Ok(docker_api::created(&json!({ "ID": ID })))
             }
             Some("nosuch") => Err(Fault::new(ErrorCode::NotFound, "service nosuch not found")),
             Some(path) if path.ends_with("/update") => {
                 self.updates.push(body);
                 match self.updates.len() {
                     1 => Err(Fault::new(ErrorCode::OutOfDate, "update out of sequence")),
-                    _ => Ok(engine::json(&json!({ "Warnings": null }))),
+                    _ => Ok(docker_api::json(&json!({ "Warnings": null }))),
                 }
             }
-            _ => Ok(engine::json(&json!({
+            _ => Ok(docker_api::json(&json!({
                 "ID": ID, "Version": { "Index": 7 }, "Spec": self.created,
                 "Reasons": [{ "Message": "no node" }],
             }))),
@@ -109,14 +109,14 @@ impl ReceivedRequests {
 
 const ID: &str = "0000000000000000000000001";
 
-fn networks(method: &str, path: &str) -> engine::Answer {
+fn networks(method: &str, path: &str) -> docker_api::Answer {
     match (method, path) {
-        ("GET", "/networks") => Ok(engine::json(&json!([{ "Name": "back", "Id": ID }]))),
-        ("POST", "/networks/create") => Ok(engine::created(&json!({ "Id": ID }))),
-        ("POST", "/networks/prune") => Ok(engine::json(&json!({ "NetworksDeleted": ["lan"] }))),
+        ("GET", "/networks") => Ok(docker_api::json(&json!([{ "Name": "back", "Id": ID }]))),
+        ("POST", "/networks/create") => Ok(docker_api::created(&json!({ "Id": ID }))),
+        ("POST", "/networks/prune") => Ok(docker_api::json(&json!({ "NetworksDeleted": ["lan"] }))),
         (_, "/networks/nosuch") => Err(Fault::new(ErrorCode::NotFound, "network nosuch not found")),
-        ("GET", path) => Ok(engine::json(&json!({ "Id": format!("id-of{}", path.len()) }))),
-        _ => Ok(engine::empty()),
+        ("GET", path) => Ok(docker_api::json(&json!({ "Id": format!("id-of{}", path.len()) }))),
+        _ => Ok(docker_api::empty()),
     }
 }
 
@@ -140,7 +140,9 @@ impl Stage {
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 let fake = served.clone();
-                tokio::spawn(engine::serve(stream, move |request| fake.clone().answer(request)));
+                tokio::spawn(docker_api::serve(stream, move |request| {
+                    fake.clone().answer(request)
+                }));
             }
         });
         Self { fake, folder }
@@ -198,7 +200,7 @@ async fn a_service_is_created_as_asked_and_scaled_again_when_it_changed_meanwhil
     stage.run("service create -d --name web --replicas 3 nginx:1").await.unwrap();
     stage.run("service scale -d web=5").await.unwrap();
     let seen = stage.fake.0.lock().unwrap();
-    let read = |spec: &Json| engine::of_value::<ServiceSpec>(spec.clone()).unwrap();
+    let read = |spec: &Json| docker_api::of_value::<ServiceSpec>(spec.clone()).unwrap();
     let spec = read(&seen.created);
     assert_eq!((spec.name.as_str(), spec.mode), ("web", ServiceMode::Replicated(3)));
     assert_eq!(seen.updates.len(), 2);
@@ -274,7 +276,7 @@ async fn lists_of_networks_take_filters() {
     let stage = Stage::set();
     stage.run("network ls -q --filter name=a").await.unwrap();
     stage.run("network prune --force --filter label=a=b").await.unwrap();
-    let filters = |text: &str| engine::escaped(text);
+    let filters = |text: &str| docker_api::escaped(text);
     assert_eq!(
         stage.asked(),
         [
@@ -304,6 +306,6 @@ async fn a_services_networks_are_shown_by_name() {
     assert_eq!(stage.asked(), Vec::<String>::new(), "it has none");
     stage.run("service create -d --name web --network back nginx:1").await.unwrap();
     stage.run("service inspect --pretty web").await.unwrap();
-    let filters = engine::escaped(r#"{"id":["back"]}"#);
+    let filters = docker_api::escaped(r#"{"id":["back"]}"#);
     assert_eq!(stage.asked(), [format!("GET /networks?filters={filters}")]);
 }

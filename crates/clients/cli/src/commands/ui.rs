@@ -25,18 +25,18 @@ pub(crate) struct Ui {
 
 /// `url` is the host as the user has written it.
 pub(super) async fn run(host: Host, url: String, args: &Ui) -> Result<(), CliError> {
-    let options = ui::Options {
+    let options = dashboard::Options {
         port: args.port,
         title: manager_name(&host).await?,
         prefix: if url == HOST { "shoal".to_owned() } else { format!("shoal -H {url}") },
         // This very program, also after an upgrade has replaced its file.
-        program: ui::Program { path: "/proc/self/exe".into(), host: url },
+        program: dashboard::Program { path: "/proc/self/exe".into(), host: url },
     };
-    let dialer: ui::Dialer = Box::new(move || {
+    let dialer: dashboard::Dialer = Box::new(move || {
         let host = host.clone();
         Box::pin(async move { host.open().await.map_err(|error| error.message) })
     });
-    let server = ui::Server::bind(options, dialer).await.map_err(|error| {
+    let server = dashboard::Server::bind(options, dialer).await.map_err(|error| {
         CliError::failed(format!("--port: cannot listen on 127.0.0.1:{}: {error}", args.port))
     })?;
     let mut terminate = signal(SignalKind::terminate())?;

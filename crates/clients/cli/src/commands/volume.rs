@@ -8,7 +8,7 @@ pub(crate) mod cluster;
 use std::collections::BTreeMap;
 
 use clap::Subcommand;
-use engine::escaped;
+use docker_api::escaped;
 use serde::Deserialize;
 use serde_json::json;
 use types::{ErrorCode, Labels};

@@ -4,7 +4,7 @@
 //! Invariant: the same input gives the same text; the time is an argument.
 
 use base::Timestamp;
-pub(crate) use engine::human_duration as duration;
+pub(crate) use docker_api::human_duration as duration;
 pub(crate) use types::go_duration;
 
 /// `About a minute`, `3 weeks`: how long ago `then` was.

@@ -3,7 +3,7 @@
 //! Owns: the layout. Does not know: where the objects come from.
 //! Invariant: a line whose value is empty is left out, where docker leaves it out.
 
-use engine::object::{Node, PeerKeys};
+use docker_api::object::{Node, PeerKeys};
 use types::{Labels, Resources, RestartCondition, Service, ServiceMode, TaskSpec, UpdateConfig};
 
 use super::human;

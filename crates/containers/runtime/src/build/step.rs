@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
-use ports::runtime::{ContainerConfig, MountedDataFile, RuntimeError};
+use interfaces::runtime::{ContainerConfig, MountedDataFile, RuntimeError};
 use shim::files;
 use shim::oci::{Config, Resources};
 use tokio::sync::mpsc;

@@ -1,7 +1,7 @@
 //! Runs one command in an unlisted container of an image, and keeps nothing of it.
 
 use bytes::Bytes;
-use ports::runtime::{ContainerConfig, RuntimeError};
+use interfaces::runtime::{ContainerConfig, RuntimeError};
 use tokio::sync::mpsc;
 
 use super::{StepConfig, StepEnd};

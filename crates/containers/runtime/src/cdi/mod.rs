@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use shim::oci::{Config, Hook, Mount};
 use types::{DeviceMapping, DeviceRequest, limits};
 

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom, Take};
 use std::path::{Path, PathBuf};
 
-use ports::runtime::{ImageProgress, RuntimeError};
+use interfaces::runtime::{ImageProgress, RuntimeError};
 use serde::Deserialize;
 
 use super::compression::{Compression, decompress};

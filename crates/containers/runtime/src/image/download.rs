@@ -8,7 +8,7 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
-use ports::runtime::{BoxStream, RuntimeError};
+use interfaces::runtime::{BoxStream, RuntimeError};
 use reqwest::{Url, header};
 
 use super::reach::{Line, Way};

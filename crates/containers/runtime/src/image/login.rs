@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use ports::runtime::{RegistryAuth, RuntimeError};
+use interfaces::runtime::{RegistryAuth, RuntimeError};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, WWW_AUTHENTICATE};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use serde::Deserialize;

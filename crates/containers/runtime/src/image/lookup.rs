@@ -4,7 +4,7 @@
 //! Does not know: this node's images. Invariant: a login is sent only to the registry that was
 //! named.
 
-use ports::runtime::{RegistryAuth, RuntimeError};
+use interfaces::runtime::{RegistryAuth, RuntimeError};
 
 use super::ImageConfig;
 use super::login::{LoginError, check};

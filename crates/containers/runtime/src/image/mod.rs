@@ -42,7 +42,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use base::Timestamp;
-use ports::runtime::{ImageRecord, RuntimeError};
+use interfaces::runtime::{ImageRecord, RuntimeError};
 use serde::{Deserialize, Serialize};
 
 use crate::fail::invalid;

@@ -9,7 +9,7 @@ use std::io::{self, Read};
 use std::sync::Arc;
 
 use futures::StreamExt;
-use ports::runtime::{ImageProgress, PullItem, RegistryAuth, RuntimeError};
+use interfaces::runtime::{ImageProgress, PullItem, RegistryAuth, RuntimeError};
 use tokio::sync::mpsc;
 use types::ImageName;
 

@@ -9,7 +9,7 @@ use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt};
-use ports::runtime::{BoxStream, ImageProgress, RegistryAuth, RuntimeError};
+use interfaces::runtime::{BoxStream, ImageProgress, RegistryAuth, RuntimeError};
 use serde_json::json;
 use tokio::sync::mpsc;
 use types::ImageName;

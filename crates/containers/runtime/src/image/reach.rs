@@ -9,8 +9,8 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use interfaces::runtime::RuntimeError;
 use ipnet::IpNet;
-use ports::runtime::RuntimeError;
 use reqwest::redirect::Policy;
 use reqwest::{Client, NoProxy, Proxy, RequestBuilder, Response, StatusCode, Url};
 

@@ -4,7 +4,7 @@
 //! Does not know: which images exist; the grammar of names is the types'.
 //! Invariant: a full identity is never taken for a name.
 
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use types::ImageName;
 
 use crate::fail::invalid;

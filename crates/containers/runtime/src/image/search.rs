@@ -3,7 +3,7 @@
 //! Owns: which registry a term means, and the request. Does not know: filters.
 //! Invariant: a login goes to the registry that the term names, and to no other.
 
-use ports::runtime::{RegistryAuth, RuntimeError};
+use interfaces::runtime::{RegistryAuth, RuntimeError};
 use serde::{Deserialize, Serialize};
 
 use super::DOCUMENT_BYTES_MAX;

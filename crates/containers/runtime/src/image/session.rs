@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
-use ports::runtime::{RegistryAuth, RuntimeError};
+use interfaces::runtime::{RegistryAuth, RuntimeError};
 use reqwest::header::{ACCEPT, RANGE};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use tokio::sync::mpsc;

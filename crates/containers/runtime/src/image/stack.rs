@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use tokio::sync::OwnedMutexGuard;
 
 use super::store::ImageStore;

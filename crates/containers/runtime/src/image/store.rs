@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use types::ImageName;
 

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use base::Timestamp;
-use ports::runtime::{LogLine, LogStream};
+use interfaces::runtime::{LogLine, LogStream};
 use regex_lite::Regex;
 use serde_json::{Map, Value, json};
 use shim::logfile::LINE_BYTES_MAX;

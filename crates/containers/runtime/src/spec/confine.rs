@@ -8,7 +8,7 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use ports::runtime::{ContainerConfig, RuntimeError};
+use interfaces::runtime::{ContainerConfig, RuntimeError};
 use shim::executor::os_text;
 use shim::oci::{Device, DeviceRule, Linux, Namespace, NamespaceKind};
 use types::{ContainerSpec, DeviceMapping, Privileges};

@@ -6,7 +6,7 @@
 
 use std::os::unix::fs::MetadataExt;
 
-use ports::runtime::{ContainerConfig, RuntimeError};
+use interfaces::runtime::{ContainerConfig, RuntimeError};
 use shim::executor::os_text;
 use shim::oci::{BlockIo, Cpu, DeviceRate, DeviceWeight, Memory, Pids, Resources, Rlimit};
 use types::Ulimit;

@@ -13,7 +13,7 @@ mod mounts;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use ports::runtime::{ContainerConfig, RuntimeError};
+use interfaces::runtime::{ContainerConfig, RuntimeError};
 use shim::launch::{HealthPlan, ImageUse, SharedSource, VolumeUse};
 use shim::oci::{Config, Process, Root};
 

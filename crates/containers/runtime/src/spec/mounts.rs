@@ -6,7 +6,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use ports::runtime::{ContainerConfig, RuntimeError};
+use interfaces::runtime::{ContainerConfig, RuntimeError};
 use shim::data_files;
 use shim::launch::{ImageUse, SharedSource, VolumeUse};
 use shim::oci::Mount as OciMount;

@@ -9,7 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError};
 
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use shim::files;
 use shim::launch::Launch;
 use shim::oci::{Config, ConsoleSize, Namespace, NamespaceKind, Resources};

@@ -10,7 +10,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use shim::files;
 use shim::launch::{Launch, More};
 use shim::oci::{Config, Process, Root};

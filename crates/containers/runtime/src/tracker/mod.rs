@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 
-use ::copy::{Changes, Touched};
+use ::replication::{Changes, Touched};
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::statfs::statfs;
 

@@ -3,7 +3,7 @@
 use std::sync::{MutexGuard, PoisonError};
 
 use base::Millis;
-use ports::volumes::VolumeLease;
+use interfaces::volumes::VolumeLease;
 use shim::proto::Request;
 
 use crate::ContainerRuntime;

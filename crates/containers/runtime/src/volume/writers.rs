@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-use ::copy::{Changes, Touched, Writers};
+use ::replication::{Changes, Touched, Writers};
 use base::Millis;
 use nix::time::{ClockId, clock_gettime};
 use shim::proto::{Decoder, Report, Request};

@@ -1,6 +1,6 @@
 //! Devices by name, and room of a fixed size.
 
-use ports::runtime::Runtime;
+use interfaces::runtime::Runtime;
 use testkit::Test;
 use types::DeviceRequest;
 

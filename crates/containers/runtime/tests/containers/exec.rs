@@ -1,6 +1,6 @@
 //! Programs that join a container, and the streams of its own.
 
-use ports::runtime::{ContainerState, HealthCounts, Runtime, RuntimeError};
+use interfaces::runtime::{ContainerState, HealthCounts, Runtime, RuntimeError};
 use runtime::{Attach, ExecConfig, Reader, StreamEvent};
 use types::Healthcheck;
 

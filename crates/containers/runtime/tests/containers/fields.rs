@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ports::runtime::{ContainerConfig, MountedDataFile, Runtime};
+use interfaces::runtime::{ContainerConfig, MountedDataFile, Runtime};
 use runtime::Volume;
 use types::{
     DataContent, DataId, DeviceMapping, DnsConfig, FileReference, ImageOptions, LogDriver, Mount,

@@ -30,7 +30,7 @@ pub(crate) async fn copied_out(host: &Host, id: &str, path: &str) -> Vec<(String
     entries.collect()
 }
 
-pub(crate) fn pieces(archive: Vec<u8>) -> ports::runtime::BoxStream<std::io::Result<Bytes>> {
+pub(crate) fn pieces(archive: Vec<u8>) -> interfaces::runtime::BoxStream<std::io::Result<Bytes>> {
     let pieces: Vec<_> = archive.chunks(1_000).map(|c| Ok(Bytes::copy_from_slice(c))).collect();
     Box::pin(futures::stream::iter(pieces))
 }

@@ -4,7 +4,7 @@ use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
 use futures::StreamExt;
-use ports::runtime::{ContainerState, Runtime};
+use interfaces::runtime::{ContainerState, Runtime};
 use runtime::NewImage;
 use types::Mount;
 

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use ports::runtime::{Runtime, RuntimeError};
+use interfaces::runtime::{Runtime, RuntimeError};
 
 use crate::support::{
     Host, IMAGE, append, base_layer, block_on, config_json, digest, eventually, image_archive,

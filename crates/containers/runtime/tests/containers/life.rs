@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use base::Millis;
+use interfaces::runtime::{ContainerConfig, ContainerState, Runtime, RuntimeError};
 use nix::sys::signal::{Signal, kill};
 use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
-use ports::runtime::{ContainerConfig, ContainerState, Runtime, RuntimeError};
 use shim::cgroup::Cgroups;
 use shim::files;
 

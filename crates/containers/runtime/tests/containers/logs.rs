@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::net::TcpListener;
 
 use futures::StreamExt;
-use ports::runtime::{LogOptions, LogStream, Runtime};
+use interfaces::runtime::{LogOptions, LogStream, Runtime};
 use types::LogDriver;
 
 use crate::support::{Host, block_on, eventually, shell, timeout, with};

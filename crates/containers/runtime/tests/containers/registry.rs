@@ -10,10 +10,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use interfaces::runtime::{
+    ImageRecord, PullItem, RegistryAuth as Credentials, Runtime, RuntimeError,
+};
 use oci_client::client::{ClientConfig, ClientProtocol, Config, ImageLayer};
 use oci_client::secrets::RegistryAuth;
 use oci_client::{Client, Reference};
-use ports::runtime::{ImageRecord, PullItem, RegistryAuth as Credentials, Runtime, RuntimeError};
 
 use crate::support::{
     Host, append, base_layer, block_on, collect_images, config_json, digest, eventually, shell,

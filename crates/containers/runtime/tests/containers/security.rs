@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::MetadataExt;
 
-use ports::runtime::{ContainerConfig, MountedDataFile, Runtime};
+use interfaces::runtime::{ContainerConfig, MountedDataFile, Runtime};
 
 use crate::support::{
     Host, append, base_layer, block_on, config_json, eventually, image_archive, probe, shell, with,

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use base::Nanos;
-use ports::runtime::{ContainerState, Health, LogOptions, Runtime};
+use interfaces::runtime::{ContainerState, Health, LogOptions, Runtime};
 use runtime::{Attach, ContainerEvent, Limits, RuntimeEvent, StandaloneConfig};
 use shim::cgroup::Cgroups;
 use types::{Healthcheck, LogDriver};

@@ -4,7 +4,7 @@ use std::io::Write;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use ports::runtime::{ContainerState, Runtime};
+use interfaces::runtime::{ContainerState, Runtime};
 use runtime::NewImage;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use base::Millis;
 use bytes::Bytes;
 use futures::StreamExt;
-use ports::runtime::{
+use interfaces::runtime::{
     ContainerConfig, ContainerState, Exit, ImageRecord, LogOptions, LogStream, PullItem, Runtime,
     RuntimeError,
 };
@@ -101,7 +101,7 @@ impl Host {
     pub(crate) async fn lines(&self, id: &str, options: LogOptions) -> Vec<(LogStream, String)> {
         let stream = self.runtime.logs(id, options);
         let lines: Vec<_> = timeout(stream.collect::<Vec<_>>()).await;
-        let line = |line: Result<ports::runtime::LogLine, RuntimeError>| {
+        let line = |line: Result<interfaces::runtime::LogLine, RuntimeError>| {
             let line = line.unwrap();
             (line.stream, String::from_utf8(line.data.to_vec()).unwrap())
         };
@@ -236,7 +236,7 @@ pub(crate) fn probe(id: &str, args: &[&str]) -> ContainerConfig {
 }
 
 pub(crate) async fn collect_images(
-    stream: ports::runtime::BoxStream<Result<PullItem, RuntimeError>>,
+    stream: interfaces::runtime::BoxStream<Result<PullItem, RuntimeError>>,
 ) -> Result<Vec<ImageRecord>, RuntimeError> {
     let items: Vec<_> = timeout(stream.collect::<Vec<_>>()).await;
     let mut images = Vec::new();

@@ -3,7 +3,7 @@
 use std::fs;
 
 use futures::StreamExt;
-use ports::runtime::{Runtime, RuntimeError};
+use interfaces::runtime::{Runtime, RuntimeError};
 use runtime::ImageOffer;
 use tar::EntryType::Regular;
 

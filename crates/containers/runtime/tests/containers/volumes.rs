@@ -8,9 +8,9 @@ use std::time::Duration;
 use std::{fs, io};
 
 use base::Millis;
-use copy::{Changes, Scanner, Writers};
+use interfaces::runtime::{ContainerConfig, Runtime};
 use nix::time::{ClockId, clock_gettime};
-use ports::runtime::{ContainerConfig, Runtime};
+use replication::{Changes, Scanner, Writers};
 use runtime::VolumeWriters;
 use shim::cgroup::Cgroups;
 use types::{Mount, MountKind};
@@ -61,8 +61,8 @@ async fn freezes_end_by_themselves() {
     eventually("the thaw, when the reader is gone", async || !is_frozen()).await;
 }
 
-fn killed_at(kill_at: Millis) -> ports::volumes::VolumeLease {
-    ports::volumes::VolumeLease { kill_at, pause_at: None }
+fn killed_at(kill_at: Millis) -> interfaces::volumes::VolumeLease {
+    interfaces::volumes::VolumeLease { kill_at, pause_at: None }
 }
 
 async fn leases_kill_also_the_frozen() {
@@ -230,7 +230,7 @@ async fn tracker_is_precise(kind: &str) {
         let round = scanner.round(&mut writers, &mut |_, _, _| Ok(())).unwrap();
         assert!(round.listed < 10, "{script}: {round:?}");
         let mut fresh = Scanner::new(folder.clone());
-        fresh.round(&mut copy::NoWriters, &mut |_, _, _| Ok(())).unwrap();
+        fresh.round(&mut replication::NoWriters, &mut |_, _, _| Ok(())).unwrap();
         assert!(scanner.tree() == fresh.tree(), "{script}");
     }
 }

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 
 use base::Nanos;
-use engine::object::create::{Config, HostConfig, Nullable, Words};
-use ports::runtime::ImageRecord;
+use docker_api::object::create::{Config, HostConfig, Nullable, Words};
+use interfaces::runtime::ImageRecord;
 use runtime::{HostFeatures, MASKED_PATHS, READONLY_PATHS};
 use serde_json::Value;
 use types::Fault;

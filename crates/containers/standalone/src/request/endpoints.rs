@@ -4,7 +4,7 @@
 
 use std::str::FromStr;
 
-use engine::object::create::EndpointSettings;
+use docker_api::object::create::EndpointSettings;
 use node_network::Endpoint;
 use types::Fault;
 

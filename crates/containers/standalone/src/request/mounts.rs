@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use engine::object::create::{Config, HostConfig};
+use docker_api::object::create::{Config, HostConfig};
 use types::{BindOptions, ErrorCode, Fault, Mount, MountKind, TmpfsOptions, VolumeOptions};
 
 use crate::MountPoint;

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use engine::object::create::{Config, HostBinding, HostConfig};
+use docker_api::object::create::{Config, HostBinding, HostConfig};
 use node_network::PortRequest;
 use types::{Fault, PortProtocol};
 

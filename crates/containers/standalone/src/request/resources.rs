@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use engine::object::create::{DeviceRate, HostConfig};
+use docker_api::object::create::{DeviceRate, HostConfig};
 use runtime::{HostFeatures, Limits};
 use serde_json::json;
 use types::Fault;

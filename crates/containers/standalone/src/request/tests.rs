@@ -51,7 +51,7 @@ fn the_request_wins_over_the_image() {
 #[test]
 fn an_update_changes_limits_and_refuses_other_fields() {
     let mut host = checked(&json!({ "Memory": 1 << 26, "PidsLimit": 5 })).unwrap().host;
-    let change = |body: Value| engine::of_value::<HostConfig>(body).unwrap();
+    let change = |body: Value| docker_api::of_value::<HostConfig>(body).unwrap();
     let body = json!({ "CpuShares": 9, "PidsLimit": -1, "Devices": [] });
     resources::apply_update(&mut host, change(body)).unwrap();
     assert_eq!((host.memory_swap, host.cpu_shares, host.pids_limit), (1 << 27, 9, None));

@@ -1,6 +1,6 @@
 //! Stores the setup of the scheduled cluster backup, and the result of each attempt.
 
-use ports::Store;
+use interfaces::Store;
 use state::{Author, Change, ChangeSet, Proposal};
 use types::{ClusterBackup, ErrorCode, Fault, limits};
 

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use base::Timestamp;
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use ports::store::Store;
-use ports::{Batch, EntryEvents};
+use interfaces::store::Store;
+use interfaces::{Batch, EntryEvents};
 use state::Snapshot;
 use tokio::sync::{broadcast, watch};
 use types::{DataId, NetworkId, Node, NodeId, Service, ServiceId, Task, TaskId};
@@ -304,7 +304,7 @@ mod tests {
     fn an_event_names_the_caller_who_asked_for_it() {
         let (before, now) = ("node a ready", "node a ready\nservice web replicas=1");
         let (before, now) = (fixture(before).view, fixture(now).view);
-        let changes = ports::ChangeLog::default();
+        let changes = interfaces::ChangeLog::default();
         let mut cursor = changes.watch();
         let event = state::Event::Service(service_id("web"));
         changes.publish("ann", &[event]);

@@ -8,7 +8,7 @@ use std::future::ready;
 
 use base::{Millis, Timestamp};
 use futures::StreamExt;
-use ports::Clock;
+use interfaces::Clock;
 use state::Snapshot;
 use types::{
     Availability, Constraint, Node, Reason, Service, ServiceMode, Task, TaskState, UpdateState,

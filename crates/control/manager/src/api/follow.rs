@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Id, Millis};
-use engine::LogPosition;
-use ports::Clock;
+use docker_api::LogPosition;
+use interfaces::Clock;
 use state::Snapshot;
 use types::{NodeId, TaskId, TaskState};
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use base::Millis;
 use futures::StreamExt;
-use ports::{AnyClock, Clock};
+use interfaces::{AnyClock, Clock};
 use types::{Fault, TaskId};
 
 use super::logs::{LogItem, LogStream, TaskLine};

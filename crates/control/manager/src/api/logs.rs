@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base::{Id, Millis};
 use bytes::Bytes;
-use engine::LogPosition;
+use docker_api::LogPosition;
 use futures::stream::BoxStream;
-use ports::Clock;
+use interfaces::Clock;
 use state::Snapshot;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

@@ -28,9 +28,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use base::{Id, IdSource, Millis, Timestamp};
 use futures::future::BoxFuture;
+use interfaces::store::Store;
+use interfaces::{AnyClock, AnyStore, Clock, Latencies};
 use pki::NodeTls;
-use ports::store::Store;
-use ports::{AnyClock, AnyStore, Clock, Latencies};
 use state::{Author, Change, ChangeSet, Proposal, Snapshot};
 use tokio::sync::watch;
 use types::{Caller, Condition, Fault};

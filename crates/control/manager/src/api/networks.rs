@@ -8,8 +8,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use base::Millis;
+use interfaces::Clock;
 use ipnet::IpNet;
-use ports::Clock;
 use state::{Change, Snapshot};
 use types::{
     Attachment, ErrorCode, Fault, Network, NetworkId, NetworkSpec, Node, NodeEncryption, NodeId,

@@ -5,8 +5,8 @@
 //! Invariant: what would cost the quorum is refused here, before anything is stored.
 
 use base::Timestamp;
-use ports::Clock;
-use ports::store::Store;
+use interfaces::Clock;
+use interfaces::store::Store;
 use state::{Change, Snapshot};
 use types::{Condition, ConditionCode, ErrorCode, Fault, Node, NodeId, NodeRole, NodeSpec};
 

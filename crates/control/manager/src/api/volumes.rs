@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use base::Timestamp;
-use engine::object::ClusterVolume;
-use ports::volumes::BackupKeys;
-use ports::{Clock, Store};
+use docker_api::object::ClusterVolume;
+use interfaces::volumes::BackupKeys;
+use interfaces::{Clock, Store};
 use state::{Change, Snapshot};
 use tokio::time::{Instant, timeout};
 use types::{
@@ -337,7 +337,7 @@ impl Turn {
                 return Ok(volume);
             }
             let is_closed =
-                matches!(timeout(LOOK_PERIOD, changes.next()).await, Ok(ports::Batch::Closed));
+                matches!(timeout(LOOK_PERIOD, changes.next()).await, Ok(interfaces::Batch::Closed));
             if is_closed || begun.elapsed() > limit || !self.api.is_led_here() {
                 let fault = Fault::new(
                     ErrorCode::TimedOut,

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 
 use dispatch::{Reading, Verdict, lost_tasks};
-use ports::Clock;
-use ports::store::Store;
+use interfaces::Clock;
+use interfaces::store::Store;
 use types::limits::{BEHIND_AFTER, CONDITION_PORTS_MAX};
 use types::{Condition, ConditionCode, NodeId, NodeState, NodeStatus, TaskId, TaskStatus};
 use wire::v1;

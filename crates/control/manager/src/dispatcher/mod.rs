@@ -20,8 +20,8 @@ mod volumes;
 
 use std::collections::BTreeMap;
 
+use interfaces::Link;
 use pki::TlsConn;
-use ports::Link;
 use tokio::sync::{mpsc, oneshot, watch};
 use types::{BadPath, NetworkCheck, NodeId, TaskId};
 use wire::v1::{LogSubscription, ManagerMessage, NodeMessage};

@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base::{Millis, Timestamp};
 use dispatch::{Departures, NetworkMap, ReleasedStop};
-use ports::Clock;
-use ports::store::Store;
+use interfaces::Clock;
+use interfaces::store::Store;
 use state::{Author, Change, ChangeSet, Event, Plan, Snapshot};
 use types::{ConditionCode, NodeId, NodeState, Reason, ServiceId, Task};
 use wire::v1;

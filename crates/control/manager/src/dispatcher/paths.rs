@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use base::Id;
 use dispatch::is_down;
-use ports::Clock;
-use ports::store::Store;
+use interfaces::Clock;
+use interfaces::store::Store;
 use tokio::sync::oneshot;
 use types::{BadPath, Condition, NetworkCheck, NetworkId, NodeId};
 use wire::v1;

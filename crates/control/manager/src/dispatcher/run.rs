@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use base::Millis;
 use dispatch::{Clocks, Liveness};
-use ports::store::{Applied, ProposeError, Store};
-use ports::{Batch, Clock, Cursor, Link};
+use interfaces::store::{Applied, ProposeError, Store};
+use interfaces::{Batch, Clock, Cursor, Link};
 use state::{Author, Change, ChangeSet, Event, Proposal, Snapshot};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinSet;

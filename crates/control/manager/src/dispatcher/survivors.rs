@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dispatch::Survivor;
-use ports::{Clock, Store};
+use interfaces::{Clock, Store};
 use state::{Change, ChangeSet, Proposal, Snapshot};
 use types::{
     Fault, Labels, Meta, NodeId, ServiceId, Slot, Task, TaskId, TaskSpec, TaskState, TaskStatus,

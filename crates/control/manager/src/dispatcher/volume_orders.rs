@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ports::volumes::BackupKeys;
+use interfaces::volumes::BackupKeys;
 use state::Snapshot;
 use types::volume_policy::{BACKUP_SECRET, VERIFY_COMMAND};
 use types::{

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::Millis;
-use ports::{Clock, Store};
+use interfaces::{Clock, Store};
 use state::{Change, ChangeSet, Event, Snapshot};
 use tokio::task::JoinSet;
 use types::{NodeId, NodeVolumes, Secret, VolumeId, limits};

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dockerfile::plan::{Mount, MountKind, Ownership, Selection};
-use ports::runtime::MountedDataFile;
+use interfaces::runtime::MountedDataFile;
 use runtime::build::{StepConfig, StepSource};
 use types::{DataContent, FileReference, ImageOptions, TmpfsOptions};
 

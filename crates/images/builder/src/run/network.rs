@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex};
 
 use buildkit::Failure;
 use dockerfile::plan::Run;
+use interfaces::network::ContainerSetup;
 use membership::Node;
 use node_network::{Endpoint, StandaloneNetwork};
-use ports::network::ContainerSetup;
 use tokio::task::JoinHandle;
 
 use crate::{Result, locked};

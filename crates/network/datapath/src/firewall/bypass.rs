@@ -6,7 +6,7 @@
 
 use std::io;
 
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 
 use super::foreign::tables_of;
 use super::legacy::{Chain, Legacy};

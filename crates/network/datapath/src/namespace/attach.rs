@@ -10,8 +10,8 @@ use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::fd::OwnedFd;
 
+use interfaces::network::{ContainerNetwork, ContainerSetup, HostPort};
 use netplan::{AskedBy, HostPortPlan, LocalContainer, LocalLink, Scope, link, task_hardware};
-use ports::network::{ContainerNetwork, ContainerSetup, HostPort};
 use types::{Attachment, LocalNetwork, NetworkDriver, NetworkId, PortProtocol};
 
 use crate::kernel::devices;

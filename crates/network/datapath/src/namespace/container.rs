@@ -8,12 +8,12 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
+use interfaces::network::{ContainerNetwork, HostPort};
 use ipnet::IpNet;
 use netplan::{
     AskedBy, Changes, DesiredState, GATEWAY_HARDWARE, LocalContainer, LocalLink, MAIN_TABLE,
     MeshLinks, RETURN_TABLE, RouteKey, RouteTo, task_hardware,
 };
-use ports::network::{ContainerNetwork, HostPort};
 use types::{Attachment, Family, LocalNetwork, NetworkDriver, NetworkPart};
 
 use crate::kernel::source_rule::{Order, SourceRule};

@@ -11,8 +11,8 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
+use interfaces::network::ContainerNetwork;
 use netplan::{Hardware, LocalLink, Scope};
-use ports::network::ContainerNetwork;
 use types::NetworkId;
 
 use crate::kernel::devices::rename_up;

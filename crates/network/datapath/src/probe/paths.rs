@@ -11,9 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use base::Millis;
+use interfaces::runtime::RuntimeError;
 use netplan::paths::{AllPeers, MEASURE_TICK, Measure, Probe, TICK, Watch};
 use netplan::{Scope, link};
-use ports::runtime::RuntimeError;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use types::limits::SUSPICION_PERIOD;

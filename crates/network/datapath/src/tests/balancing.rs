@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 
-use ports::network::Network;
+use interfaces::network::Network;
 use types::{EndpointMode, NetworkId, NetworkMapUpdate, ServiceId};
 
 use super::lab::*;

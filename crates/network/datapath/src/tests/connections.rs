@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
 use base::Millis;
-use ports::network::{Drain, Network};
+use interfaces::network::{Drain, Network};
 use types::{NetworkId, NetworkMapUpdate};
 
 use super::lab::*;

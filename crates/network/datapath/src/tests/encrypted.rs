@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ports::network::Network;
+use interfaces::network::Network;
 use tunnel::{Engine, EngineOptions, Lifetime, Offload, PeerConfig, PrivateKey, PublicKey, Tun};
 use types::{NetworkId, NetworkKey, NetworkMapUpdate, PeerEncryption};
 

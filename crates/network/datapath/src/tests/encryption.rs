@@ -5,8 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
+use interfaces::network::Network;
 use nix::mount::{MntFlags, umount2};
-use ports::network::Network;
 use tunnel::PrivateKey;
 use types::{ConditionCode, EncryptionBackend, NetworkKey, NetworkMapUpdate, PeerEncryption};
 

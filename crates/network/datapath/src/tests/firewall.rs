@@ -2,8 +2,8 @@
 
 use std::os::fd::OwnedFd;
 
+use interfaces::network::Network;
 use netplan::{Bytes, Edit, Value, set};
-use ports::network::Network;
 
 use super::encrypted::{add_encrypted, keepers, network, settle};
 use super::lab::*;
@@ -113,7 +113,10 @@ fn what_the_administrators_own_chain_drops_is_dropped() {
         let host = &lab.hosts[0];
         let attached = host
             .path
-            .attach(&ports::network::ContainerNetwork { id: "task".into(), ..Default::default() })
+            .attach(&interfaces::network::ContainerNetwork {
+                id: "task".into(),
+                ..Default::default()
+            })
             .await
             .unwrap();
         let _beyond = Server::start_in(&lab.client, "beyond", 80);

@@ -2,7 +2,7 @@
 
 use std::os::fd::OwnedFd;
 
-use ports::network::{ContainerNetwork, Network};
+use interfaces::network::{ContainerNetwork, Network};
 use types::ConditionCode;
 
 use super::lab::*;

@@ -12,11 +12,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use interfaces::network::{ContainerNetwork, HostPort, Network};
 use nix::sys::socket::{
     self, AddressFamily, SockFlag, SockProtocol, SockType, SockaddrStorage, sockopt,
 };
 use nix::sys::time::TimeVal;
-use ports::network::{ContainerNetwork, HostPort, Network};
 use tunnel::PrivateKey;
 use types::{
     EncryptionBackend, NetworkKey, NetworkMapUpdate, PeerEncryption, PeerPart, PortPart,

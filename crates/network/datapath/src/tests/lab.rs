@@ -12,9 +12,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use base::Id;
+use interfaces::network::{ContainerNetwork, ContainerSetup, Network};
 use nix::mount::{MntFlags, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
-use ports::network::{ContainerNetwork, ContainerSetup, Network};
 use types::{
     Attachment, EndpointMode, EndpointPart, NetworkDriver, NetworkId, NetworkMapUpdate,
     NetworkPart, NodeId, OwnEncryption, OwnPart, PeerPart, PortPart, PortProtocol, PublishMode,

@@ -4,8 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
 
+use interfaces::network::Network;
 use netplan::{Scope, set};
-use ports::network::Network;
 use types::{EndpointPart, NetworkId, NetworkMapUpdate, ServicePart};
 
 use super::lab::*;

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use base::Timestamp;
-use ports::network::{ContainerNetwork, ContainerSetup, Network};
+use interfaces::network::{ContainerNetwork, ContainerSetup, Network};
 use types::{
     Attachment, IpamPool, LocalNetwork, NetworkDriver, NetworkId, NetworkSpec, local_option,
 };
@@ -340,7 +340,7 @@ fn a_published_port_leads_to_a_container_on_a_bridge() {
     in_lab(1, async |lab| {
         let path = lab.hosts[0].path.clone();
         let own = bridge(&path).await;
-        let port = ports::network::HostPort {
+        let port = interfaces::network::HostPort {
             protocol: types::PortProtocol::Tcp,
             target: 80,
             published: 8080,

@@ -5,7 +5,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
-use ports::network::{ContainerNetwork, HostPort, Network};
+use interfaces::network::{ContainerNetwork, HostPort, Network};
 use types::{PortBinding, PortProtocol};
 
 use super::lab::*;

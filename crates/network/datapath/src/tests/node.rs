@@ -6,8 +6,8 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use interfaces::network::{ContainerNetwork, Network};
 use nix::sched::{CloneFlags, setns, unshare};
-use ports::network::{ContainerNetwork, Network};
 use types::{NetworkId, NetworkMapUpdate};
 
 use super::lab::*;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
-use ports::network::{ContainerNetwork, Network};
+use interfaces::network::{ContainerNetwork, Network};
 use types::{NetworkId, NetworkMapUpdate};
 
 use super::lab::*;

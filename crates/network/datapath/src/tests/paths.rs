@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use ports::network::Network;
+use interfaces::network::Network;
 use types::{NetworkId, PathTrouble};
 
 use super::lab::*;

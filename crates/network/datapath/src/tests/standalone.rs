@@ -3,7 +3,7 @@
 use std::net::{IpAddr, TcpListener};
 use std::os::fd::OwnedFd;
 
-use ports::network::Network;
+use interfaces::network::Network;
 use types::{NetworkDriver, NetworkId, PortProtocol};
 
 use super::firewalls::{IPTABLES, load};

@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use tokio::sync::watch;
 use types::{EncryptionBackend, NetworkId, NetworkKey, NodeId, TunnelCheck};
 

@@ -3,10 +3,10 @@
 //! Owns: gathering the parts of a set, refusing old ones, telling the task loops.
 //! Does not know: how a task is run. Invariant: nothing is acted on before it is on disk.
 
+use interfaces::network::Network;
+use interfaces::runtime::Runtime;
+use interfaces::{Clock, SessionDialer};
 use lifecycle::{DesiredTask, Observation};
-use ports::network::Network;
-use ports::runtime::Runtime;
-use ports::{Clock, SessionDialer};
 use types::TaskId;
 use wire::agent_v1::StoredTask;
 use wire::v1::{self, ManagerMessage, NodeMessage};

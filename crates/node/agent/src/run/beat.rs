@@ -5,9 +5,9 @@
 //! Invariant: a comparison comes with the bound of its error, which is half of the round trip.
 
 use base::Millis;
-use ports::network::Network;
-use ports::runtime::Runtime;
-use ports::{Clock, SessionDialer};
+use interfaces::network::Network;
+use interfaces::runtime::Runtime;
+use interfaces::{Clock, SessionDialer};
 use types::volume_policy::LEASE;
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};

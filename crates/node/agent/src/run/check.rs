@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use base::chain;
 use bytes::Bytes;
-use ports::network::Network;
-use ports::runtime::{Runtime, RuntimeError};
-use ports::{Clock, SessionDialer};
+use interfaces::network::Network;
+use interfaces::runtime::{Runtime, RuntimeError};
+use interfaces::{Clock, SessionDialer};
 use tokio::task::JoinSet;
 use types::{NetworkCheck, NetworkId};
 use wire::v1::node_message::Message as Out;

@@ -10,9 +10,9 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use base::{Millis, chain};
-use ports::network::Network;
-use ports::runtime::Runtime;
-use ports::{Clock, SessionDialer};
+use interfaces::network::Network;
+use interfaces::runtime::Runtime;
+use interfaces::{Clock, SessionDialer};
 use tokio::sync::{Notify, watch};
 use types::NetworkMapUpdate;
 use wire::v1::node_message::Message as Out;

@@ -5,9 +5,9 @@
 //! Invariant: addresses of managers are on disk before they are used.
 
 use base::Millis;
-use ports::network::Network;
-use ports::runtime::Runtime;
-use ports::{Clock, SessionDialer};
+use interfaces::network::Network;
+use interfaces::runtime::Runtime;
+use interfaces::{Clock, SessionDialer};
 use types::NodeRole;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 

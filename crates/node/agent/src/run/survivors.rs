@@ -6,10 +6,10 @@
 
 use std::collections::BTreeMap;
 
+use interfaces::network::Network;
+use interfaces::runtime::Runtime;
+use interfaces::{Clock, SessionDialer};
 use lifecycle::DesiredTask;
-use ports::network::Network;
-use ports::runtime::Runtime;
-use ports::{Clock, SessionDialer};
 use types::{TaskId, TaskState};
 use wire::v1::node_message::Message as Out;
 use wire::v1::{self, ManagerMessage, NodeMessage};

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::Millis;
+use interfaces::network::Network;
+use interfaces::runtime::Runtime;
+use interfaces::{Clock, SessionDialer};
 use lifecycle::Observation;
-use ports::network::Network;
-use ports::runtime::Runtime;
-use ports::{Clock, SessionDialer};
 use tokio::sync::watch;
 use types::{TaskId, TaskSpec};
 use wire::agent_v1::StoredTask;

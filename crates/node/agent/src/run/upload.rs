@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use base::Id;
-use ports::network::Network;
-use ports::runtime::Runtime;
-use ports::{Clock, SessionDialer};
+use interfaces::network::Network;
+use interfaces::runtime::Runtime;
+use interfaces::{Clock, SessionDialer};
 use tokio::sync::mpsc;
 use wire::v1::{self, ManagerMessage, NodeMessage};
 

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use base::Millis;
-use ports::network::Network;
-use ports::runtime::Runtime;
-use ports::volumes::{BackupKeys, HolderAnswer, VolumeOrder};
-use ports::{Clock, SessionDialer};
+use interfaces::network::Network;
+use interfaces::runtime::Runtime;
+use interfaces::volumes::{BackupKeys, HolderAnswer, VolumeOrder};
+use interfaces::{Clock, SessionDialer};
 use tokio::sync::watch;
 use types::{MountKind, NodeId, NodeVolumes, Secret, ServiceId, TaskSpec, VolumeId, VolumePolicy};
 use wire::v1::node_message::Message as Out;

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 
 use base::Millis;
+use interfaces::Clock;
+use interfaces::network::Network;
+use interfaces::runtime::Runtime;
+use interfaces::volumes::VolumeLease;
 use lifecycle::Observation;
-use ports::Clock;
-use ports::network::Network;
-use ports::runtime::Runtime;
-use ports::volumes::VolumeLease;
 use types::TaskStatus;
 use types::volume_policy::LEASE;
 

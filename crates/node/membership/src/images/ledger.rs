@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use agent::SharedImages;
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 use types::{ImageKey, ImageOrigin, SharedImage};

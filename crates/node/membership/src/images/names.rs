@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use agent::SharedImages;
-use ports::runtime::{Runtime, RuntimeError};
+use interfaces::runtime::{Runtime, RuntimeError};
 use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 use types::{ErrorCode, Fault, ImageName, ImageOrigin, NodeId, SharedImage};
@@ -110,7 +110,7 @@ impl Node {
     }
 
     /// The origin that a further name of the image has; `None` for an image of a registry.
-    pub fn origin_of_image(&self, image: &ports::runtime::ImageRecord) -> Option<ImageOrigin> {
+    pub fn origin_of_image(&self, image: &interfaces::runtime::ImageRecord) -> Option<ImageOrigin> {
         let own = self
             .images
             .ledger

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ports::runtime::{ImageRecord, RuntimeError};
+use interfaces::runtime::{ImageRecord, RuntimeError};
 use tokio::time::{Instant, timeout};
 use types::{ErrorCode, Fault, NodeId, SharedImage};
 use wire::v1::image_report::Report;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use ports::runtime::{Runtime, RuntimeError};
+use interfaces::runtime::{Runtime, RuntimeError};
 use types::{ImageKey, ImageOrigin, SharedImage};
 
 use super::is_of_registry;

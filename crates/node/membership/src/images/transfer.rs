@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
+use interfaces::peers::PeerStream;
+use interfaces::runtime::{ImageRecord, Runtime, RuntimeError};
 use manager::peers::{read_frame, write_frame};
-use ports::peers::PeerStream;
-use ports::runtime::{ImageRecord, Runtime, RuntimeError};
 use runtime::ImageOffer;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -237,7 +237,7 @@ async fn ask_for_layer(
     link: Arc<Mutex<PeerLink>>,
     layer: usize,
     count: Arc<AtomicU64>,
-) -> io::Result<ports::runtime::BoxStream<io::Result<bytes::Bytes>>> {
+) -> io::Result<interfaces::runtime::BoxStream<io::Result<bytes::Bytes>>> {
     let mut link = link.lock_owned().await;
     link.stream.write_u32(u32::try_from(layer).map_err(io::Error::other)?).await?;
     link.stream.flush().await?;

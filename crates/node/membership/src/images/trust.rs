@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ports::runtime::{ImageRecord, RegistryAuth, Runtime, RuntimeError};
+use interfaces::runtime::{ImageRecord, RegistryAuth, Runtime, RuntimeError};
 use tokio::time::{Instant, timeout};
 use types::{ImageName, SharedImage};
 

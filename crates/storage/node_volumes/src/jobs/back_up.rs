@@ -84,7 +84,7 @@ impl Work {
         // the repository knows that there was data before. The user may be about to restore it.
         let may_be_restored = self.job.is_scheduled
             && local.mark.is_none_or(|mark| mark.job.is_none())
-            && ports::Clock::now(&clock::SystemClock) < created + EMPTY_START_PERIOD;
+            && interfaces::Clock::now(&clock::SystemClock) < created + EMPTY_START_PERIOD;
         let state = &member.order.volume.backups;
         let is_after_empty_start = state.empty_start.is_some()
             || state.is_other_data(created)
@@ -114,7 +114,7 @@ impl Work {
 impl Ready<'_> {
     fn is_read_back_due(&self) -> bool {
         let state = &self.member.order.volume.backups;
-        let now = ports::Clock::now(&clock::SystemClock);
+        let now = interfaces::Clock::now(&clock::SystemClock);
         let is_recent = |read: Timestamp| read <= now && now < read + READ_BACK_PERIOD;
         !state.read_back.is_some_and(is_recent)
             || state.repository_at(&self.target) != self.repository.id()

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ports::runtime::ContainerConfig;
+use interfaces::runtime::ContainerConfig;
 use runtime::{Attach, ExecConfig, Limits, StreamEvent};
 use tokio::sync::mpsc;
 use types::{ContainerSpec, Mount, MountKind, VerifyContainer, VerifyMount};

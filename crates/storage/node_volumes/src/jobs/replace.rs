@@ -213,6 +213,6 @@ fn describe(name: &str, source: &str, kept: Option<&str>) -> String {
 pub(super) fn new_volume(name: &str) -> Volume {
     let mut volume = Volume::default();
     name.clone_into(&mut volume.name);
-    volume.created_at_ms = ports::Clock::now(&clock::SystemClock).0;
+    volume.created_at_ms = interfaces::Clock::now(&clock::SystemClock).0;
     volume
 }

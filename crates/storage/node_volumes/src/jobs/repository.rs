@@ -7,7 +7,7 @@ use std::io;
 use std::time::Duration;
 
 use backup::{Bucket, BucketAccess, Repository, Snapshots, Target};
-use ports::volumes::{BackupKeys, VolumeOrder};
+use interfaces::volumes::{BackupKeys, VolumeOrder};
 use types::volume_policy::{BACKUP, BACKUP_SECRET, BackupPolicy};
 use types::{ErrorCode, Fault, Volume};
 

@@ -119,7 +119,7 @@ impl Work {
         let opened = self.members.iter().map(|member| self.open(member));
         let (repositories, lists): (Vec<Repository>, Vec<Snapshots>) =
             opened.collect::<io::Result<Vec<_>>>()?.into_iter().unzip();
-        let now = ports::Clock::now(&clock::SystemClock).0;
+        let now = interfaces::Clock::now(&clock::SystemClock).0;
         let choice = backup::choose(&lists[0], &lists[1..], at.map(|at| at.0), now)?;
         let mut chosen = vec![Some((choice.snapshot, choice.notes))];
         for ((member, list), same) in self.members.iter().zip(&lists).skip(1).zip(choice.others) {

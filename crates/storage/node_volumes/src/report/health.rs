@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base::Millis;
-use ports::volumes::Directory;
+use interfaces::volumes::Directory;
 use runtime::DirectoryFault;
 use types::{ReplicaState, Volume, VolumeId, VolumePhase, loss_bound};
 

@@ -13,9 +13,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use interfaces::network::{ContainerNetwork, Network};
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::Linger;
-use ports::network::{ContainerNetwork, Network};
 use types::{
     Attachment, EndpointMode, EndpointPart, NetworkId, NetworkPart, PortPart, PortProtocol,
     PublishMode, ServiceId, ServicePart,

@@ -1,7 +1,7 @@
 //! What a modelled node reports to the managers.
 
 use base::Millis;
-use ports::volumes::Directory;
+use interfaces::volumes::Directory;
 use types::{
     LocalVolume, LossGuard, NodeId, NodeVolumes, ReplicaReport, ReplicaState, Scrub, Volume,
     VolumeId,

@@ -1,7 +1,7 @@
 //! The requests from a primary to its standby, with or without a sync, and their answers.
 
 use base::{Millis, Timestamp};
-use ports::volumes::HolderAnswer;
+use interfaces::volumes::HolderAnswer;
 use types::last_copy::{self, Deletion};
 use types::{NodeId, ReplicaState, Volume, VolumeId, VolumePhase};
 

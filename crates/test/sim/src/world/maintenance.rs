@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use base::Millis;
-use ports::Clock as _;
+use interfaces::Clock as _;
 use state::Change;
 use tokio::time::{Duration, sleep};
 use types::{ServiceId, UpdateOrder};

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use base::Millis;
-use ports::Clock as _;
+use interfaces::Clock as _;
 use state::Change;
 use types::{
     Availability, Balance, ContainerSpec, FailureAction, Labels, NodeId, ReplicatedJob,

@@ -5,7 +5,7 @@
 
 mod operator;
 
-use ports::volumes::Directory;
+use interfaces::volumes::Directory;
 use types::{Mount, VolumeOptions, VolumePhase};
 
 use super::*;

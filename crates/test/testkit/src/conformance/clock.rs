@@ -1,7 +1,7 @@
 //! The suite of the clock.
 
 use base::Millis;
-use ports::Clock;
+use interfaces::Clock;
 
 /// Checks one clock, within a second of its time.
 ///

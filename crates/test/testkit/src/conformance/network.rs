@@ -1,6 +1,6 @@
 //! The suite of the tasks' network.
 
-use ports::network::{ContainerNetwork, Network};
+use interfaces::network::{ContainerNetwork, Network};
 
 /// Checks a network that has no tasks; it has none afterwards.
 ///

@@ -2,7 +2,7 @@
 
 use base::Millis;
 use futures::StreamExt;
-use ports::runtime::{ContainerConfig, ContainerState, LogOptions, Runtime, RuntimeError};
+use interfaces::runtime::{ContainerConfig, ContainerState, LogOptions, Runtime, RuntimeError};
 
 /// Checks a runtime that has `image` and no containers; it has none afterwards. `shell` makes the
 /// configuration of a container that runs a script with that image: the scripts are `sleep 1000`

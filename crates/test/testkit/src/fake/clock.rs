@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use base::{Millis, Timestamp};
-use ports::Clock;
+use interfaces::Clock;
 use tokio::sync::watch;
 use tokio::time::{Duration, Instant};
 

@@ -14,14 +14,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use base::{IdSource, Millis, Timestamp};
 use bytes::Bytes;
 use futures::stream;
-use ports::Clock as _;
-use ports::network::{ContainerNetwork, ContainerSetup, Drain, Network};
-use ports::runtime::{
+use interfaces::Clock as _;
+use interfaces::network::{ContainerNetwork, ContainerSetup, Drain, Network};
+use interfaces::runtime::{
     BoxStream, ContainerConfig, ContainerObservation, ContainerState, Exit, HealthCounts,
     ImageRecord, LogLine, LogOptions, MountedDataFile, PullItem, RegistryAuth, Runtime,
     RuntimeError,
 };
-use ports::volumes::VolumeLease;
+use interfaces::volumes::VolumeLease;
 use tokio::sync::watch;
 use tokio::time::{Duration, sleep};
 use types::{NetworkCheck, NetworkId, NetworkMapUpdate};

@@ -3,8 +3,8 @@
 //! Owns: the lines of a check. Does not know: how paths are looked at.
 //! Invariant: a path comes when all nodes of its network have answered, or their time is over.
 
-use engine::object::{CheckLine, CheckProgress, CheckedPath, TunnelStatus};
-use engine::{Answer, ApiRequest};
+use docker_api::object::{CheckLine, CheckProgress, CheckedPath, TunnelStatus};
+use docker_api::{Answer, ApiRequest};
 use futures::StreamExt;
 use manager::Turn;
 use manager::api::{self, CheckItem};
@@ -14,7 +14,7 @@ pub(crate) async fn paths(turn: Turn, request: ApiRequest) -> Answer {
     let names = request.query.all("network").map(str::to_owned).collect();
     let only_bad = request.query.strict_flag("onlyBad")?;
     let items = turn.check_networks(names, only_bad).await?;
-    Ok(engine::lines(items.map(|item| match item {
+    Ok(docker_api::lines(items.map(|item| match item {
         CheckItem::Progress { asked, answered } => {
             let progress = Some(CheckProgress { asked, answered });
             CheckLine { progress, ..CheckLine::default() }

@@ -4,8 +4,8 @@
 //! Does not know: what nodes answer. Invariant: a node is asked by the container's whole id, so
 //! that it never guesses.
 
-use engine::object::add_settings;
-use engine::{Answer, ApiRequest, Line};
+use docker_api::object::add_settings;
+use docker_api::{Answer, ApiRequest, Line};
 use http::Uri;
 use manager::Turn;
 use manager::api::containers::{by_any_name, by_exec, inspected, no_container};
@@ -21,7 +21,7 @@ pub(crate) async fn inspect(turn: Turn, request: ApiRequest) -> Answer {
     let Some(revision) = revision.filter(|_| answer.status().is_success()) else {
         return Ok(answer);
     };
-    let bytes = engine::whole_up_to(answer.into_body(), ANSWER_BYTES_MAX).await?;
+    let bytes = docker_api::whole_up_to(answer.into_body(), ANSWER_BYTES_MAX).await?;
     let invalid = |why: String| Fault::new(ErrorCode::Internal, format!("no container: {why}"));
     let mut shown: serde_json::Value =
         serde_json::from_slice(&bytes).map_err(|error| invalid(error.to_string()))?;
@@ -29,7 +29,7 @@ pub(crate) async fn inspect(turn: Turn, request: ApiRequest) -> Answer {
         return Err(invalid("the node's answer lacks Config or HostConfig".into()));
     }
     add_settings(&mut shown, &revision.spec);
-    Ok(engine::json(&shown))
+    Ok(docker_api::json(&shown))
 }
 
 /// Also by the names of tasks and services.

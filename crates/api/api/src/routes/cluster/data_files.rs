@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use engine::object::{Created, Data, DataSpec};
-use engine::{Answer, ApiRequest};
+use docker_api::object::{Created, Data, DataSpec};
+use docker_api::{Answer, ApiRequest};
 use manager::Turn;
 use manager::api::find;
 use state::Snapshot;
@@ -66,11 +66,11 @@ fn list(turn: &Turn, request: &ApiRequest, kind: DataKind) -> Answer {
     };
     let objects: Vec<Data> =
         turn.view.data_files().filter(listed).map(|object| Data::of(object)).collect();
-    Ok(engine::list(objects.into_iter()))
+    Ok(docker_api::list(objects.into_iter()))
 }
 
 fn get(turn: &Turn, request: &ApiRequest, kind: DataKind) -> Answer {
-    Ok(engine::json(&Data::of(found(&turn.view, kind, &request.parameter)?)))
+    Ok(docker_api::json(&Data::of(found(&turn.view, kind, &request.parameter)?)))
 }
 
 fn found<'a>(
@@ -93,7 +93,7 @@ async fn create(turn: Turn, mut request: ApiRequest, kind: DataKind) -> Answer {
     let spec = request.json::<DataSpec>().await?.read(None)?;
     about(&request, &spec.name);
     let id = turn.create_data(kind, spec).await?.to_string();
-    Ok(engine::created(&Created { id, warnings: None }))
+    Ok(docker_api::created(&Created { id, warnings: None }))
 }
 
 async fn update(turn: Turn, mut request: ApiRequest, kind: DataKind) -> Answer {
@@ -104,7 +104,7 @@ async fn update(turn: Turn, mut request: ApiRequest, kind: DataKind) -> Answer {
         spec.name.clone_from(&object.spec.name);
     }
     turn.update_data(object.id, expect, spec).await?;
-    Ok(engine::empty())
+    Ok(docker_api::empty())
 }
 
 /// Says whether an update with this body would change anything. A digest in a label would do the
@@ -112,12 +112,12 @@ async fn update(turn: Turn, mut request: ApiRequest, kind: DataKind) -> Answer {
 async fn compare(turn: Turn, mut request: ApiRequest, kind: DataKind) -> Answer {
     let object = Arc::clone(found(&turn.view, kind, &request.parameter)?);
     let spec = request.json::<DataSpec>().await?.read(Some(&object.spec.content))?;
-    Ok(engine::json(&serde_json::json!({ "Equal": spec == object.spec })))
+    Ok(docker_api::json(&serde_json::json!({ "Equal": spec == object.spec })))
 }
 
 async fn remove(turn: Turn, request: ApiRequest, kind: DataKind) -> Answer {
     turn.remove_data(found(&turn.view, kind, &request.parameter)?.id).await?;
-    Ok(engine::no_content())
+    Ok(docker_api::no_content())
 }
 
 #[cfg(test)]

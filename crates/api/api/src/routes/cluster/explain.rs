@@ -2,13 +2,13 @@
 //!
 //! Owns: the answer's shape. Does not know: the reasons.
 
-use engine::{Answer, ApiRequest};
+use docker_api::{Answer, ApiRequest};
 use manager::Turn;
 use manager::api::find;
 use serde_json::json;
 
 fn lines(lines: &[String]) -> Answer {
-    Ok(engine::json(&json!({ "Lines": lines })))
+    Ok(docker_api::json(&json!({ "Lines": lines })))
 }
 
 pub(crate) async fn service(turn: Turn, request: ApiRequest) -> Answer {

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::future::ready;
 
 use bytes::Bytes;
-use engine::object::{log_attributes, log_details};
-use engine::{Answer, ApiRequest, Stream, frame};
+use docker_api::object::{log_attributes, log_details};
+use docker_api::{Answer, ApiRequest, Stream, frame};
 use futures::StreamExt;
 use manager::Turn;
 use manager::api::{LogItem, LogRequest, TaskLine, find};
@@ -78,8 +78,8 @@ async fn logs(turn: Turn, request: ApiRequest, targets: Vec<String>, form: Form)
         targets,
         follow: query.flag("follow"),
         tail,
-        since: engine::moment(query, "since", turn.api.now())?,
-        until: engine::moment(query, "until", turn.api.now())?,
+        since: docker_api::moment(query, "since", turn.api.now())?,
+        until: docker_api::moment(query, "until", turn.api.now())?,
     };
     let items = turn.logs(wanted).await?;
     let (cluster, mut attributes) = (turn.api, Attributes::new());
@@ -103,7 +103,7 @@ async fn logs(turn: Turn, request: ApiRequest, targets: Vec<String>, form: Form)
             Err(fault) => Some(Err(fault)),
         })
     });
-    Ok(engine::stream(engine::output_kind(form.tty), frames))
+    Ok(docker_api::stream(docker_api::output_kind(form.tty), frames))
 }
 
 /// Pairs that a task's log options add to the details of its lines.
@@ -151,7 +151,7 @@ fn written(form: Form, line: &TaskLine, attributes: &[(String, String)]) -> Opti
         pairs.extend(attributes.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         head += &log_details(pairs);
     }
-    Some(engine::output(form.tty, stream, &[head.as_bytes(), &line.data]))
+    Some(docker_api::output(form.tty, stream, &[head.as_bytes(), &line.data]))
 }
 
 #[cfg(test)]

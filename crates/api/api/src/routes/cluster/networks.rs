@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::Timestamp;
-use engine::object::{self, NetworkPeer, NetworkRequest, NetworkService, NetworkTask};
-use engine::{Answer, ApiRequest, Filters, Query};
+use docker_api::object::{self, NetworkPeer, NetworkRequest, NetworkService, NetworkTask};
+use docker_api::{Answer, ApiRequest, Filters, Query};
 use manager::Turn;
 use manager::api::{self, data_path_address, find, with_prefix};
 use serde_json::json;
@@ -31,7 +31,7 @@ pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
     };
     let shown = |network: &Arc<Network>| show::network(network);
     let networks: Vec<_> = turn.view.networks().filter(listed).map(shown).collect();
-    Ok(engine::list(networks.into_iter()))
+    Ok(docker_api::list(networks.into_iter()))
 }
 
 fn is_listed(filters: &Filters, network: &Network) -> bool {
@@ -51,7 +51,7 @@ pub(crate) async fn get(turn: Turn, request: ApiRequest) -> Answer {
     if request.query.strict_flag("verbose")? {
         shown.services = services(&turn.view, network);
     }
-    Ok(engine::json(&shown))
+    Ok(docker_api::json(&shown))
 }
 
 fn peer(peer: api::NetworkPeer) -> NetworkPeer {
@@ -106,7 +106,7 @@ pub(crate) async fn create(turn: Turn, mut request: ApiRequest) -> Answer {
     let spec = request.json::<NetworkRequest>().await?.spec()?;
     about(&request, &spec.name);
     let id = turn.create_network(spec).await?.to_string();
-    Ok(engine::created(&json!({ "Id": id, "Warning": "" })))
+    Ok(docker_api::created(&json!({ "Id": id, "Warning": "" })))
 }
 
 pub(crate) async fn remove(turn: Turn, request: ApiRequest) -> Answer {
@@ -116,14 +116,14 @@ pub(crate) async fn remove(turn: Turn, request: ApiRequest) -> Answer {
         ErrorCode::Conflict => Fault { code: ErrorCode::FailedPrecondition, ..fault },
         _ => fault,
     })?;
-    Ok(engine::no_content())
+    Ok(docker_api::no_content())
 }
 
 /// Which unused networks are to go, of the cluster and of a node.
 pub(crate) fn prune_filter(query: &Query, now: Timestamp) -> Result<PruneFilter, Fault> {
     let filters = query.filters(PRUNE_FILTERS)?;
     Ok(PruneFilter {
-        until: engine::until(&filters, now)?.unwrap_or_default(),
+        until: docker_api::until(&filters, now)?.unwrap_or_default(),
         labels: filters.pairs("label"),
         not_labels: filters.pairs("label!"),
     })
@@ -132,5 +132,5 @@ pub(crate) fn prune_filter(query: &Query, now: Timestamp) -> Result<PruneFilter,
 pub(crate) async fn prune(turn: Turn, request: ApiRequest) -> Answer {
     let filter = prune_filter(&request.query, turn.api.now())?;
     let names = turn.prune_networks(&filter).await?;
-    Ok(engine::json(&json!({ "NetworksDeleted": names })))
+    Ok(docker_api::json(&json!({ "NetworksDeleted": names })))
 }

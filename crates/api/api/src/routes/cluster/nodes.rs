@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use engine::{Answer, ApiRequest};
+use docker_api::{Answer, ApiRequest};
 use manager::Turn;
 use manager::api::{find, settings_of};
 use serde::Deserialize;
@@ -28,13 +28,13 @@ pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
     let root = show::root(settings_of(&turn.view)?);
     let shown = |node: &Arc<Node>| show::node(node, turn.api.facts_of(&turn.view, node), &root);
     let nodes: Vec<_> = turn.view.nodes().filter(listed).map(shown).collect();
-    Ok(engine::list(nodes.into_iter()))
+    Ok(docker_api::list(nodes.into_iter()))
 }
 
 pub(crate) async fn get(turn: Turn, request: ApiRequest) -> Answer {
     let node = find::node(&turn.view, &request.parameter)?;
     let root = show::root(settings_of(&turn.view)?);
-    Ok(engine::json(&show::node(node, turn.api.facts_of(&turn.view, node), &root)))
+    Ok(docker_api::json(&show::node(node, turn.api.facts_of(&turn.view, node), &root)))
 }
 
 /// A spec whose parts may be missing.
@@ -59,11 +59,11 @@ pub(crate) async fn update(turn: Turn, mut request: ApiRequest) -> Answer {
         availability: wanted.availability.ok_or_else(|| missing("Availability"))?,
     };
     turn.update_node(node.id, spec_version, spec).await?;
-    Ok(engine::empty())
+    Ok(docker_api::empty())
 }
 
 pub(crate) async fn remove(turn: Turn, request: ApiRequest) -> Answer {
     let force = request.query.flag("force");
     turn.remove_node(find::node(&turn.view, &request.parameter)?, force).await?;
-    Ok(engine::empty())
+    Ok(docker_api::empty())
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use base::Millis;
-use engine::{Answer, ApiRequest};
+use docker_api::{Answer, ApiRequest};
 use manager::Turn;
 use manager::api::{completed, counts, find};
 use serde_json::{Value as Json, json};
@@ -25,7 +25,7 @@ pub(crate) async fn cluster(turn: Turn, _: ApiRequest) -> Answer {
         ("Networks", view.networks().map(|one| network(view, one)).collect()),
         ("Files", view.data_files().map(|one| data_file(one)).collect()),
     ];
-    Ok(engine::json(&Json::from_iter(parts)))
+    Ok(docker_api::json(&Json::from_iter(parts)))
 }
 
 /// The tasks of a service or of a node, each with its explanation.
@@ -37,7 +37,7 @@ pub(crate) async fn tasks(turn: Turn, request: ApiRequest) -> Answer {
         ("", name) => view.tasks_on_node(find::node(view, name)?.id).cloned().collect(),
         _ => return Err(Fault::invalid("node", "name a service or a node, not both")),
     };
-    Ok(engine::list(tasks.into_iter().map(move |one| task(&turn, &one))))
+    Ok(docker_api::list(tasks.into_iter().map(move |one| task(&turn, &one))))
 }
 
 fn service(turn: &Turn, service: &Service, more: &[Reason]) -> Json {

@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use engine::object::ClusterBackupStatus;
-use engine::{Answer, ApiRequest};
+use docker_api::object::ClusterBackupStatus;
+use docker_api::{Answer, ApiRequest};
 use http_body_util::{BodyExt, Limited};
 use manager::Turn;
 use membership::{JoinOptions, Node};
@@ -29,7 +29,7 @@ fn key(request: &ApiRequest) -> String {
 pub(crate) async fn backup(turn: Turn, request: ApiRequest) -> Answer {
     let key = key(&request);
     let file = membership::export_cluster(&turn.api, &key).await?;
-    Ok(engine::stream(
+    Ok(docker_api::stream(
         "application/octet-stream",
         futures::stream::iter([std::io::Result::Ok(file.into())]),
     ))
@@ -47,18 +47,18 @@ pub(crate) async fn schedule(turn: Turn, request: ApiRequest) -> Answer {
         ..ClusterBackup::default()
     };
     let file = finish(async move { membership::schedule_cluster_backup(&turn, backup).await });
-    Ok(engine::json(&json!({ "File": file.await? })))
+    Ok(docker_api::json(&json!({ "File": file.await? })))
 }
 
 pub(crate) async fn unschedule(turn: Turn, _: ApiRequest) -> Answer {
     turn.set_cluster_backup(None).await?;
-    Ok(engine::empty())
+    Ok(docker_api::empty())
 }
 
 pub(crate) async fn schedule_status(turn: Turn, _: ApiRequest) -> Answer {
     let now = turn.api.now();
     let backup = manager::api::settings_of(&turn.view)?.backup.clone();
-    Ok(engine::json(&backup.map(|backup| ClusterBackupStatus {
+    Ok(docker_api::json(&backup.map(|backup| ClusterBackupStatus {
         age_ms: backup.done.map(|done| now.since(done).0),
         next_ms: backup.next(now).map(|next| next.0),
         target: backup.target,
@@ -84,7 +84,7 @@ pub(crate) async fn restore(node: Arc<Node>, request: ApiRequest) -> Answer {
         availability,
     };
     let from = query.get("from").to_owned();
-    let file = engine::boxed(Limited::new(request.into_body(), FILE_BYTES_MAX)).collect().await;
+    let file = docker_api::boxed(Limited::new(request.into_body(), FILE_BYTES_MAX)).collect().await;
     let file = file.map_err(|error| Fault::invalid("FILE", error.to_string()))?.to_bytes();
     check_addresses(&options.advertise_addr, &options.data_path_addr)?;
     let (file, source) = match from.is_empty() {
@@ -95,13 +95,13 @@ pub(crate) async fn restore(node: Arc<Node>, request: ApiRequest) -> Answer {
         }
     };
     let is_known = finish(async move { node.restore(options, file).await }).await?;
-    Ok(engine::json(&json!({ "AddressIsKnown": is_known, "Source": source })))
+    Ok(docker_api::json(&json!({ "AddressIsKnown": is_known, "Source": source })))
 }
 
 pub(crate) async fn rejoin(node: Arc<Node>, request: ApiRequest) -> Answer {
     let address = request.query.get("address").to_owned();
     finish(async move { node.rejoin(&address).await }).await?;
-    Ok(engine::empty())
+    Ok(docker_api::empty())
 }
 
 pub(crate) async fn unknown(turn: Turn, _: ApiRequest) -> Answer {
@@ -113,7 +113,7 @@ pub(crate) async fn unknown(turn: Turn, _: ApiRequest) -> Answer {
     };
     let tasks: Vec<Value> = turn.unknown_tasks().into_iter().map(shown).collect();
     let awaited: Vec<String> = view.awaited().iter().map(|node| view.node_name(*node)).collect();
-    Ok(engine::json(&json!({ "Tasks": tasks, "Awaited": awaited })))
+    Ok(docker_api::json(&json!({ "Tasks": tasks, "Awaited": awaited })))
 }
 
 /// The templates that `adopt` would take from nodes, beside the one that the service has now.
@@ -133,7 +133,7 @@ pub(crate) async fn templates(turn: Turn, request: ApiRequest) -> Answer {
     }
     let shown = |(spec, nodes)| json!({ "Nodes": nodes, "TaskTemplate": spec });
     let reported: Vec<Value> = reported.into_iter().map(shown).collect();
-    Ok(engine::json(&json!({
+    Ok(docker_api::json(&json!({
         "TaskTemplate": current, "Reported": reported,
         "Fingerprint": manager::api::fingerprint(&tasks),
     })))
@@ -142,10 +142,10 @@ pub(crate) async fn templates(turn: Turn, request: ApiRequest) -> Answer {
 pub(crate) async fn adopt(turn: Turn, request: ApiRequest) -> Answer {
     let reviewed = Some(request.query.get("fingerprint")).filter(|text| !text.is_empty());
     let id = turn.adopt_service(&request.parameter, reviewed).await?;
-    Ok(engine::json(&json!({ "ID": id.to_string() })))
+    Ok(docker_api::json(&json!({ "ID": id.to_string() })))
 }
 
 pub(crate) async fn remove(turn: Turn, request: ApiRequest) -> Answer {
     turn.remove_unknown(&request.parameter).await?;
-    Ok(engine::empty())
+    Ok(docker_api::empty())
 }

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use engine::object::{Created, ServiceStatus, with_defaults};
-use engine::{Answer, ApiRequest, of_value};
+use docker_api::object::{Created, ServiceStatus, with_defaults};
+use docker_api::{Answer, ApiRequest, of_value};
 use http::HeaderMap;
 use manager::Turn;
 use manager::api::{completed, counts, find};
@@ -39,7 +39,7 @@ pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
         shown
     };
     let services: Vec<_> = turn.view.services().filter(listed).map(shown).collect();
-    Ok(engine::list(services.into_iter()))
+    Ok(docker_api::list(services.into_iter()))
 }
 
 fn status(view: &state::Snapshot, service: &Service) -> ServiceStatus {
@@ -57,7 +57,7 @@ pub(crate) async fn get(turn: Turn, request: ApiRequest) -> Answer {
     if request.query.strict_flag("status")? {
         shown.service_status = Some(status(&turn.view, service));
     }
-    Ok(engine::json(&shown))
+    Ok(docker_api::json(&shown))
 }
 
 pub(crate) async fn create(turn: Turn, mut request: ApiRequest) -> Answer {
@@ -70,7 +70,7 @@ pub(crate) async fn create(turn: Turn, mut request: ApiRequest) -> Answer {
     let source = worker_image_warning(&turn.view, &spec.task.container.image);
     let warnings = warnings(&spec, kept, source);
     let id = turn.create_service(spec).await?.to_string();
-    Ok(engine::created(&Created { id, warnings }))
+    Ok(docker_api::created(&Created { id, warnings }))
 }
 
 pub(crate) async fn update(turn: Turn, mut request: ApiRequest) -> Answer {
@@ -88,7 +88,7 @@ pub(crate) async fn update(turn: Turn, mut request: ApiRequest) -> Answer {
             })?;
             if turn.view.format_level() >= 2 {
                 turn.roll_back_service(service.id, spec_version).await?;
-                return Ok(engine::json(&json!({ "Warnings": Value::Null })));
+                return Ok(docker_api::json(&json!({ "Warnings": Value::Null })));
             }
             previous
         }
@@ -112,7 +112,7 @@ pub(crate) async fn update(turn: Turn, mut request: ApiRequest) -> Answer {
     let source = worker_image_warning(&turn.view, &spec.task.container.image);
     let warnings = warnings(&spec, kept, source.filter(|_| !is_same_image));
     turn.update_service(service.id, spec_version, spec).await?;
-    Ok(engine::json(&json!({ "Warnings": warnings })))
+    Ok(docker_api::json(&json!({ "Warnings": warnings })))
 }
 
 /// Docker's command sends `none` with every update since its version 29.
@@ -131,12 +131,12 @@ fn wants_previous(rollback: &str) -> Result<bool, Fault> {
 pub(crate) async fn rebalance(turn: Turn, request: ApiRequest) -> Answer {
     let service = find::service(&turn.view, &request.parameter)?;
     let moves = turn.rebalance_service(service).await?;
-    Ok(engine::json(&json!({ "Moves": moves })))
+    Ok(docker_api::json(&json!({ "Moves": moves })))
 }
 
 pub(crate) async fn remove(turn: Turn, request: ApiRequest) -> Answer {
     turn.remove_service(find::service(&turn.view, &request.parameter)?.id).await?;
-    Ok(engine::empty())
+    Ok(docker_api::empty())
 }
 
 async fn read(request: &mut ApiRequest) -> Result<ServiceSpec, Fault> {
@@ -178,7 +178,7 @@ fn worker_image_warning(view: &state::Snapshot, image: &str) -> Option<String> {
     let records: Vec<_> = view.images().filter(|record| record.is_meant_by(&name)).collect();
     let record = records.first().filter(|_| records.iter().all(is_from_worker))?;
     let worker = view.node_name(record.node);
-    let shown = engine::object::familiar(&record.name);
+    let shown = docker_api::object::familiar(&record.name);
     match name.digest {
         Some(_) => Some(format!("image {shown} comes from worker {worker}")),
         None if ImageName::is_written_with_registry(image) => None,

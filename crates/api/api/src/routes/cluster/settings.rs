@@ -3,8 +3,8 @@
 //! Owns: the cluster's settings and tokens, and the keys of encrypted networks.
 //! Does not know: how a node joins. Invariant: the authority's key is never part of an answer.
 
-use engine::object::{Index, JoinTokens, KeyLag, NetworkKeys, Swarm, SwarmSpec, UnlockKey};
-use engine::{Answer, ApiRequest};
+use docker_api::object::{Index, JoinTokens, KeyLag, NetworkKeys, Swarm, SwarmSpec, UnlockKey};
+use docker_api::{Answer, ApiRequest};
 use manager::Turn;
 use manager::api::settings_of;
 use state::Snapshot;
@@ -15,7 +15,7 @@ use super::show;
 pub(crate) async fn get(turn: Turn, _: ApiRequest) -> Answer {
     let cluster = settings_of(&turn.view)?;
     let tokens = turn.api.join_tokens(&turn.view)?;
-    Ok(engine::json(&Swarm {
+    Ok(docker_api::json(&Swarm {
         join_tokens: Some(JoinTokens { worker: tokens.worker, manager: tokens.manager }),
         join_address: tokens.address,
         ..shown(cluster)
@@ -65,13 +65,13 @@ pub(crate) async fn update(turn: Turn, mut request: ApiRequest) -> Answer {
     if rotate_unlock_key {
         turn.rotate_unlock_key().await?;
     }
-    Ok(engine::empty())
+    Ok(docker_api::empty())
 }
 
 /// Empty when managers are not locked.
 pub(crate) async fn unlock_key(turn: Turn, _: ApiRequest) -> Answer {
     let unlock_key = settings_of(&turn.view)?.unlock_key.clone();
-    Ok(engine::json(&UnlockKey { unlock_key }))
+    Ok(docker_api::json(&UnlockKey { unlock_key }))
 }
 
 fn progress(view: &Snapshot) -> Answer {
@@ -81,7 +81,7 @@ fn progress(view: &Snapshot) -> Answer {
         name: view.node_name(lag.node),
         waits_for: lag.waits_for.to_owned(),
     };
-    Ok(engine::json(&NetworkKeys {
+    Ok(docker_api::json(&NetworkKeys {
         generation: progress.generation,
         live: progress.live as u32,
         away: progress.away as u32,

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use engine::object::{
+use docker_api::object::{
     self, AttachedNetwork, Attachment, CertificateInfo, ContainerStatus, Endpoint, Index,
     JobStatus, NodeManager, NodeResources, PortStatus, Reason, UpdateStatus, VirtualIp,
     container_id,

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use engine::{Answer, ApiRequest, Filters};
+use docker_api::{Answer, ApiRequest, Filters};
 use manager::Turn;
 use manager::api::find;
 use manager::api::tasks::is_up_to_date;
@@ -20,7 +20,7 @@ const FILTERS: &[&str] =
 
 pub(crate) async fn get(turn: Turn, request: ApiRequest) -> Answer {
     let task = find::task(&turn.view, &request.parameter)?;
-    Ok(engine::json(&show::task(&turn.view, task)))
+    Ok(docker_api::json(&show::task(&turn.view, task)))
 }
 
 pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
@@ -38,7 +38,7 @@ pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
         }
         (true, true) => view.tasks().filter(listed).cloned().collect(),
     };
-    Ok(engine::list(tasks.into_iter().map(move |task| show::task(&view, &task))))
+    Ok(docker_api::list(tasks.into_iter().map(move |task| show::task(&view, &task))))
 }
 
 /// The filters of a list, with what they refer to.

@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use engine::object::UNREADABLE_HEADER;
-use engine::{Answer, ApiRequest, Line, escaped};
+use docker_api::object::UNREADABLE_HEADER;
+use docker_api::{Answer, ApiRequest, Line, escaped};
 use manager::Turn;
 use manager::api::{JobRequest, find, settings_of};
 use membership::{Node, Snapshots};
@@ -14,11 +14,11 @@ use serde_json::json;
 use types::{ErrorCode, Fault, NodeId, VolumeAction};
 
 fn said(message: Result<String, Fault>) -> Answer {
-    Ok(engine::json(&json!({ "Message": message? })))
+    Ok(docker_api::json(&json!({ "Message": message? })))
 }
 
 pub(crate) async fn list(turn: Turn, _: ApiRequest) -> Answer {
-    Ok(engine::list(turn.api.volumes().into_iter().map(|(volume, _)| volume)))
+    Ok(docker_api::list(turn.api.volumes().into_iter().map(|(volume, _)| volume)))
 }
 
 pub(crate) async fn relocate(turn: Turn, request: ApiRequest) -> Answer {
@@ -74,7 +74,7 @@ pub(crate) async fn key(turn: Turn, _: ApiRequest) -> Answer {
             ErrorCode::FailedPrecondition,
             "there is none until all managers are upgraded",
         )),
-        key => Ok(engine::json(&json!({ "Key": key }))),
+        key => Ok(docker_api::json(&json!({ "Key": key }))),
     }
 }
 
@@ -111,7 +111,7 @@ pub(crate) async fn backups_here(node: Arc<Node>, request: ApiRequest) -> Answer
 }
 
 fn listed(snapshots: &Snapshots) -> Answer {
-    let mut response = engine::json(&snapshots.all);
+    let mut response = docker_api::json(&snapshots.all);
     if let Some(names) = snapshots.name_unreadable().and_then(|names| names.parse().ok()) {
         response.headers_mut().insert(UNREADABLE_HEADER, names);
     }

@@ -12,7 +12,7 @@ use base::time::rfc3339_ns;
 use builder::Builder;
 use buildkit::proto::{PruneRequest, Timestamp, UsageRecord};
 use buildkit::{Backend, Failure};
-use engine::{Answer, ApiRequest, HijackedStream};
+use docker_api::{Answer, ApiRequest, HijackedStream};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::{HeaderValue, header};
@@ -77,7 +77,7 @@ pub(crate) async fn prune(server: Server, request: ApiRequest) -> Answer {
         filters.values(field).iter().map(move |value| format!("{field}{operator}{value}"))
     };
     let bytes = |name| query.number::<i64>(name).map(Option::unwrap_or_default);
-    let age_ms = engine::until(&filters, now)?.map_or(0, |until| now.since(until).0);
+    let age_ms = docker_api::until(&filters, now)?.map_or(0, |until| now.since(until).0);
     let choice = PruneRequest {
         filter: vec![Vec::from_iter(FIELDS.iter().flat_map(terms)).join(",")],
         all: query.flag("all"),
@@ -95,7 +95,7 @@ pub(crate) async fn prune(server: Server, request: ApiRequest) -> Answer {
         removed.iter().filter(|record| !record.shared).map(|record| record.size).sum();
     let report =
         json!({ "CachesDeleted": (!ids.is_empty()).then_some(&ids), "SpaceReclaimed": reclaimed });
-    Ok(engine::pruned(&request, &ids, &report))
+    Ok(docker_api::pruned(&request, &ids, &report))
 }
 
 /// A record of the cache in `/system/df`.

@@ -10,10 +10,10 @@ pub(crate) mod list;
 pub(crate) mod logs;
 mod view;
 
-use engine::object::container_id_of;
-pub(crate) use keeper::find;
+use docker_api::object::container_id_of;
 use membership::Node;
 use runtime::ContainerFacts;
+pub(crate) use standalone::find;
 use types::{ErrorCode, Fault};
 
 use super::system::is_running;
@@ -31,7 +31,7 @@ pub(crate) fn is_named(facts: &ContainerFacts, text: &str) -> bool {
 
 pub(crate) fn find_running(node: &Node, text: &str) -> Result<ContainerFacts, Fault> {
     let facts = find(node, text)?;
-    if is_running(&facts.state) { Ok(facts) } else { Err(keeper::not_running(&facts.id)) }
+    if is_running(&facts.state) { Ok(facts) } else { Err(standalone::not_running(&facts.id)) }
 }
 
 pub(crate) fn refuse_paused(facts: &ContainerFacts, command: &str) -> Result<(), Fault> {

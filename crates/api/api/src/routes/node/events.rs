@@ -6,13 +6,13 @@
 use std::future::ready;
 
 use base::{Millis, Timestamp};
-use engine::object::{Actor, Event};
-use engine::{Answer, ApiRequest, Filters};
+use docker_api::object::{Actor, Event};
+use docker_api::{Answer, ApiRequest, Filters};
 use futures::StreamExt;
 use futures::stream::BoxStream;
-use keeper::Keeper;
 use manager::api;
 use serde_json::{Value, json};
+use standalone::Keeper;
 
 use crate::server::cluster_of;
 
@@ -89,7 +89,7 @@ pub(crate) async fn follow(keeper: Keeper, request: ApiRequest) -> Answer {
     // Zero is the beginning of time, and not the absence of one.
     let moment = |name: &str| match request.query.get(name) {
         "" => Ok(None),
-        _ => engine::moment(&request.query, name, node.now()).map(|at| Some(Timestamp(at))),
+        _ => docker_api::moment(&request.query, name, node.now()).map(|at| Some(Timestamp(at))),
     };
     let filters = request.query.filters(FILTERS)?;
     let wanted = EventSelection { filters, since: moment("since")?, until: moment("until")? };
@@ -123,7 +123,7 @@ pub(crate) async fn follow(keeper: Keeper, request: ApiRequest) -> Answer {
     let events = events.filter(move |event| ready(wanted.has(event)));
     let version = request.version();
     let events = events.map(move |event| in_version(&event, version));
-    Ok(engine::lines_as(engine::kind_of_lines(request.headers()), events))
+    Ok(docker_api::lines_as(docker_api::kind_of_lines(request.headers()), events))
 }
 
 /// Reads `SECONDS.NANOSECONDS`, with which clients go on right after the last event that they saw.
@@ -168,7 +168,7 @@ mod tests {
             (r#"{"container":["web"]}"#, false),
             (r#"{"label":["a=b"]}"#, false),
         ] {
-            let query = engine::Query::parse(&format!("filters={filters}"));
+            let query = docker_api::Query::parse(&format!("filters={filters}"));
             let filters = query.filters(FILTERS).unwrap();
             let given = EventSelection { filters, since: None, until: None };
             assert_eq!(given.has(&event), wanted, "{query:?}");

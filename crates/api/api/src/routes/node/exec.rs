@@ -6,14 +6,14 @@
 
 use std::sync::Arc;
 
-use engine::object::container_id_of;
-use engine::{Answer, ApiRequest};
-use keeper::Keeper;
+use docker_api::object::container_id_of;
+use docker_api::{Answer, ApiRequest};
+use interfaces::runtime::{ContainerState, RuntimeError};
 use membership::Node;
-use ports::runtime::{ContainerState, RuntimeError};
 use runtime::{Attach, ExecConfig, Reader, Writer};
 use serde::Deserialize;
 use serde_json::json;
+use standalone::Keeper;
 use types::{ErrorCode, Fault};
 
 use super::containers::{find, find_running, is_named, refuse_paused};
@@ -82,7 +82,7 @@ pub(crate) async fn create(keeper: Keeper, mut request: ApiRequest) -> Answer {
     };
     let id = node.runtime.create_exec(&facts.id, config).map_err(|error| fault(&error))?;
     keeper.events().container(&facts, &action, &[("execID", &id)]);
-    Ok(engine::created(&json!({ "Id": id })))
+    Ok(docker_api::created(&json!({ "Id": id })))
 }
 
 /// The action of an event, which holds the command line.
@@ -129,7 +129,7 @@ pub(crate) async fn start(keeper: Keeper, mut request: ApiRequest) -> Answer {
             }
             error => fault(&error),
         })?;
-        return Ok(engine::empty());
+        return Ok(docker_api::empty());
     }
     let tty = facts.config.tty;
     let keys = if tty { Keys::parse(&facts.config.detach_keys)? } else { Keys::none() };
@@ -152,19 +152,19 @@ fn answer(
     tty: bool,
     (keys, abandoned): (Keys, OnDisconnect),
 ) -> Answer {
-    let kind = engine::output_kind(tty);
+    let kind = docker_api::output_kind(tty);
     let streams = match started {
         Ok(Some(streams)) => streams,
-        Ok(None) => return Ok(engine::empty()),
+        Ok(None) => return Ok(docker_api::empty()),
         Err(error @ RuntimeError::NotExecutable { .. }) => {
             let text = format!("{NOT_STARTED}: {error}\r\n");
             let bytes = match tty {
                 true => bytes::Bytes::from(text),
-                false => engine::frame(engine::Stream::Stdout, &[text.as_bytes()]),
+                false => docker_api::frame(docker_api::Stream::Stdout, &[text.as_bytes()]),
             };
             let Some(hijack) = request.hijack() else {
                 let once = futures::stream::iter([Ok::<_, std::convert::Infallible>(bytes)]);
-                return Ok(engine::stream(kind, once));
+                return Ok(docker_api::stream(kind, once));
             };
             let (response, taken) = hijack.grant(kind);
             tokio::spawn(async move {
@@ -178,7 +178,7 @@ fn answer(
         Err(error) => return Err(fault(&error)),
     };
     let Some(hijack) = request.hijack() else {
-        return Ok(engine::stream(kind, attached::output(streams, tty)));
+        return Ok(docker_api::stream(kind, attached::output(streams, tty)));
     };
     let (response, taken) = hijack.grant(kind);
     tokio::spawn(async move {
@@ -200,7 +200,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
     let container = container_id_of(&facts.container);
     let config = &facts.config;
     let (entrypoint, arguments) = config.args.split_first().unwrap_or((&facts.id, &[]));
-    Ok(engine::json(&json!({
+    Ok(docker_api::json(&json!({
         "ID": facts.id,
         "Running": running,
         "ExitCode": code,
@@ -233,7 +233,7 @@ pub(crate) async fn resize(node: Arc<Node>, request: ApiRequest) -> Answer {
     let (rows, columns) = window(&request)?;
     let resized = node.runtime.resize_exec(&request.parameter, rows, columns).await;
     resized.map_err(|error| fault(&error))?;
-    Ok(engine::empty())
+    Ok(docker_api::empty())
 }
 
 pub(crate) async fn resize_container(keeper: Keeper, request: ApiRequest) -> Answer {
@@ -242,7 +242,7 @@ pub(crate) async fn resize_container(keeper: Keeper, request: ApiRequest) -> Ans
     node.runtime.resize(&facts.id, rows, columns).await.map_err(|error| fault(&error))?;
     let (height, width) = (rows.to_string(), columns.to_string());
     keeper.events().container(&facts, "resize", &[("height", &height), ("width", &width)]);
-    Ok(engine::empty())
+    Ok(docker_api::empty())
 }
 
 /// Docker's words before the reason.

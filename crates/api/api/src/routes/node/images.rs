@@ -5,20 +5,20 @@
 
 use std::sync::Arc;
 
-use engine::object::{
+use docker_api::object::{
     Descriptor, Distribution, History, Image, ImageSummary, Progress, RootFs, familiar,
 };
-use engine::{Answer, ApiRequest, Failure};
+use docker_api::{Answer, ApiRequest, Failure};
 use futures::StreamExt;
 use http_body_util::BodyExt;
-use ports::runtime::{ImageRecord, PullItem, RegistryAuth, Runtime, RuntimeError};
+use interfaces::runtime::{ImageRecord, PullItem, RegistryAuth, Runtime, RuntimeError};
 use serde_json::{Value, json};
 use types::{ErrorCode, Fault, ImageName};
 
 use super::space::{self, Layers};
 use super::{fault, sharing};
-use keeper::Keeper;
 use membership::Node;
+use standalone::Keeper;
 
 const FILTERS: &[&str] = &["before", "dangling", "label", "reference", "since", "until"];
 
@@ -104,7 +104,7 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> Answer {
         let created = find(&node, name).await?.created;
         older_than = Some(older_than.map_or(created, |other| created.min(other)));
     }
-    let until = engine::until(&filters, node.now())?;
+    let until = docker_api::until(&filters, node.now())?;
     let mut images = summaries(&node).await?;
     if newer_than.is_some() || older_than.is_some() {
         // A summary has whole seconds only, and several builds can finish within one.
@@ -136,7 +136,7 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> Answer {
             && filters.labels("label", &image.labels)
             && until.is_none_or(|until| image.created * 1_000 < until.0)
     });
-    Ok(engine::json(&images))
+    Ok(docker_api::json(&images))
 }
 
 /// `true` if a pattern matches an image's whole name or the part before its tag; `*` stands for
@@ -206,7 +206,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
         let rare = ["Author", "Comment", "DockerVersion", "Parent"];
         fields.retain(|name, value| !rare.contains(&name.as_str()) || *value != json!(""));
     }
-    Ok(engine::json(&shown))
+    Ok(docker_api::json(&shown))
 }
 
 pub(crate) async fn history(node: Arc<Node>, request: ApiRequest) -> Answer {
@@ -233,7 +233,7 @@ pub(crate) async fn history(node: Arc<Node>, request: ApiRequest) -> Answer {
         }
     };
     let history: Vec<History> = steps.iter().zip(sizes).rev().enumerate().map(one).collect();
-    Ok(engine::json(&history))
+    Ok(docker_api::json(&history))
 }
 
 /// Refuses a platform that is not this node's: images are kept for the node's own only.
@@ -317,7 +317,7 @@ pub(crate) async fn pull(keeper: Keeper, request: ApiRequest) -> Answer {
             Err(error) => vec![Progress::failed(fault(&error).to_string())],
         })
     });
-    Ok(engine::lines(futures::stream::iter([first]).chain(lines)))
+    Ok(docker_api::lines(futures::stream::iter([first]).chain(lines)))
 }
 
 fn refused_pull(error: RuntimeError) -> Fault {
@@ -372,7 +372,7 @@ pub(crate) async fn load(keeper: Keeper, request: ApiRequest) -> Answer {
             })
         }
     });
-    Ok(engine::lines(lines.flatten()))
+    Ok(docker_api::lines(lines.flatten()))
 }
 
 /// One line for each name of an image.
@@ -408,7 +408,7 @@ pub(crate) async fn save(keeper: Keeper, request: ApiRequest) -> Answer {
             emit_of(&keeper, "save", &image, &image.id);
         }
     }
-    Ok(engine::stream("application/x-tar", archive))
+    Ok(docker_api::stream("application/x-tar", archive))
 }
 
 pub(crate) async fn tag(keeper: Keeper, request: ApiRequest) -> Answer {
@@ -420,7 +420,7 @@ pub(crate) async fn tag(keeper: Keeper, request: ApiRequest) -> Answer {
     node.runtime.tag_image(&request.parameter, &name).await.map_err(|error| fault(&error))?;
     emit_of(&keeper, "tag", &image, &whole_name);
     let warning = sharing::announce(node, &[whole_name], node.origin_of_image(&image)).await;
-    let mut response = engine::empty();
+    let mut response = docker_api::empty();
     *response.status_mut() = http::StatusCode::CREATED;
     Ok(sharing::with_warning(response, warning))
 }
@@ -462,14 +462,14 @@ pub(crate) async fn remove(keeper: Keeper, request: ApiRequest) -> Answer {
     // An older image of the name says nothing about the one that the cluster has now.
     names.retain(|name| node.shared_image(name).is_none_or(|record| record.id == image.id));
     sharing::announce(node, &names, None).await;
-    Ok(engine::json(&removed(&lines)))
+    Ok(docker_api::json(&removed(&lines)))
 }
 
 pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
     let node = keeper.node();
     let filters = request.query.filters(&["dangling", "label", "label!", "until"])?;
     let only_dangling = filters.flag("dangling")?.unwrap_or(true);
-    let until = engine::until(&filters, node.now())?;
+    let until = docker_api::until(&filters, node.now())?;
     let mut images = summaries(node).await?;
     images.retain(|image| {
         filters.labels("label", &image.labels)
@@ -484,28 +484,28 @@ pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
     let ids: Vec<String> = ids.map(str::to_owned).collect();
     ids.iter().for_each(|id| emit(&keeper, "delete", id, id));
     keeper.events().pruned("image", bytes);
-    Ok(engine::pruned(&request, &ids, &report))
+    Ok(docker_api::pruned(&request, &ids, &report))
 }
 
 pub(crate) async fn distribution(node: Arc<Node>, request: ApiRequest) -> Answer {
     let name = read_name(&request.parameter)?;
     let reference = &request.parameter;
     if let Some(built) = node.trusted_image(reference).and_then(sharing::distribution) {
-        return Ok(engine::json(&built));
+        return Ok(docker_api::json(&built));
     }
     let whole_name = name.to_string();
     let lookup = node.runtime.look_up(&whole_name, login(&request));
     let found = match node.fallback_image(reference).await.and_then(sharing::distribution) {
         Some(of_worker) => match tokio::time::timeout(membership::REGISTRY_MAX, lookup).await {
             Ok(Ok(found)) => found,
-            Ok(Err(_)) | Err(_) => return Ok(engine::json(&of_worker)),
+            Ok(Err(_)) | Err(_) => return Ok(docker_api::json(&of_worker)),
         },
         None => lookup.await.map_err(|error| fault(&error))?,
     };
     let platform = |(architecture, os): (String, String)| {
         [("architecture".to_owned(), architecture), ("os".to_owned(), os)].into()
     };
-    Ok(engine::json(&Distribution {
+    Ok(docker_api::json(&Distribution {
         descriptor: Descriptor {
             media_type: found.media_type,
             digest: found.digest,

@@ -9,18 +9,18 @@ use std::time::Duration;
 use base::Timestamp;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use engine::object::stats::{
+use docker_api::object::stats::{
     Blkio, BlkioEntry, ContainerStats, Cpu, CpuUsage, Interface, Memory, Pids, Throttling,
 };
-use engine::{Answer, ApiRequest};
+use docker_api::{Answer, ApiRequest};
 use futures::{StreamExt, TryStreamExt};
 use http::{HeaderValue, Method};
 use http_body_util::BodyExt;
-use keeper::Keeper;
+use interfaces::runtime::RuntimeError;
 use membership::Node;
-use ports::runtime::RuntimeError;
 use runtime::{PathFacts, Usage};
 use serde_json::json;
+use standalone::Keeper;
 use types::{ErrorCode, Fault};
 
 use super::containers::{find, find_running, long_id};
@@ -32,7 +32,7 @@ pub(crate) async fn top(keeper: Keeper, request: ApiRequest) -> Answer {
     let listed = node.runtime.processes(&facts.id, request.query.get("ps_args")).await;
     let listed = listed.map_err(|error| fault(&error))?;
     keeper.events().container(&facts, "top", &[]);
-    Ok(engine::json(&json!({ "Titles": listed.titles, "Processes": listed.rows })))
+    Ok(docker_api::json(&json!({ "Titles": listed.titles, "Processes": listed.rows })))
 }
 
 /// One reading a second, or one alone: with the time of a second before it, unless that is not
@@ -49,7 +49,7 @@ pub(crate) async fn stats(node: Arc<Node>, request: ApiRequest) -> Answer {
         ..stats_of(usage, before)
     };
     if at_once || first.usage.is_none() {
-        return Ok(engine::json(&shown(&(first, Reading::default()))));
+        return Ok(docker_api::json(&shown(&(first, Reading::default()))));
     }
     let readings = futures::stream::unfold((node, facts.id, first), |(node, id, before)| async {
         tokio::time::sleep(PERIOD).await;
@@ -58,10 +58,10 @@ pub(crate) async fn stats(node: Arc<Node>, request: ApiRequest) -> Answer {
     });
     let readings = Box::pin(readings);
     if follows {
-        return Ok(engine::lines(readings.map(move |pair| shown(&pair))));
+        return Ok(docker_api::lines(readings.map(move |pair| shown(&pair))));
     }
     let pair = readings.into_future().await.0.unwrap_or_default();
-    Ok(engine::json(&shown(&pair)))
+    Ok(docker_api::json(&shown(&pair)))
 }
 
 /// Resource usage of a container at one moment; empty when it did not run.
@@ -150,11 +150,11 @@ pub(crate) async fn copy_out(keeper: Keeper, request: ApiRequest) -> Answer {
     let found =
         node.runtime.path_facts(&facts.id, &path).await.map_err(of_path(&facts.name, &path))?;
     let mut response = match *request.method() == Method::HEAD {
-        true => engine::empty(),
+        true => docker_api::empty(),
         false => {
             let archive = node.runtime.copy_out(&facts.id, &path).await;
             keeper.events().container(&facts, "archive-path", &[]);
-            engine::stream("application/x-tar", archive.map_err(|error| fault(&error))?)
+            docker_api::stream("application/x-tar", archive.map_err(|error| fault(&error))?)
         }
     };
     let said = STANDARD.encode(path_stat(&found).to_string());
@@ -219,7 +219,7 @@ pub(crate) async fn copy_in(keeper: Keeper, request: ApiRequest) -> Answer {
     let copied = node.runtime.copy_in(&facts.id, &path, own, Box::pin(archive)).await;
     copied.map_err(of_path(&facts.name, &path))?;
     keeper.events().container(&facts, "extract-to-dir", &[]);
-    Ok(engine::empty())
+    Ok(docker_api::empty())
 }
 
 /// Docker's time between two readings.

@@ -3,14 +3,14 @@
 //! Owns: their queries and events. Does not know: layers and archives.
 //! Invariant: a container that `commit` pauses runs on afterwards, whatever the result.
 
-use engine::object::create::Config;
-use engine::object::{Progress, familiar};
-use engine::{Answer, ApiRequest, Query};
+use docker_api::object::create::Config;
+use docker_api::object::{Progress, familiar};
+use docker_api::{Answer, ApiRequest, Query};
 use futures::{StreamExt, TryStreamExt};
 use http_body_util::BodyExt;
-use keeper::{Keeper, find};
 use runtime::{ContainerFacts, NewImage};
 use serde_json::{Value, json};
+use standalone::{Keeper, find};
 use types::{Fault, ImageOrigin};
 
 use super::inside::bare_fault;
@@ -21,21 +21,21 @@ pub(crate) async fn changes(keeper: Keeper, request: ApiRequest) -> Answer {
     let all = keeper.node().runtime.changes(&facts.id).await.map_err(|error| fault(&error))?;
     let all: Vec<Value> =
         all.iter().map(|(path, kind)| json!({ "Path": path, "Kind": kind })).collect();
-    Ok(engine::json(&(!all.is_empty()).then_some(all)))
+    Ok(docker_api::json(&(!all.is_empty()).then_some(all)))
 }
 
 pub(crate) async fn export(keeper: Keeper, request: ApiRequest) -> Answer {
     let facts = find(keeper.node(), &request.parameter)?;
     let archive = keeper.node().runtime.export(&facts.id).await.map_err(|error| fault(&error))?;
     keeper.events().container(&facts, "export", &[]);
-    Ok(engine::stream("application/x-tar", archive))
+    Ok(docker_api::stream("application/x-tar", archive))
 }
 
 pub(crate) async fn commit(keeper: Keeper, mut request: ApiRequest) -> Answer {
     about(&request, request.query.get("container"));
     let facts = find(keeper.node(), request.query.get("container"))?;
     let mut config = Config::parse(request.document().await?)?;
-    keeper::request::merge_config(&mut config, config_of(&keeper, &facts).await?)?;
+    standalone::request::merge_config(&mut config, config_of(&keeper, &facts).await?)?;
     let query = &request.query;
     let image = NewImage { config: json!(config), ..new_image(query, "comment")? };
     let pauses = query.get("pause").is_empty() || query.flag("pause");
@@ -65,14 +65,16 @@ pub(crate) async fn commit(keeper: Keeper, mut request: ApiRequest) -> Answer {
         Ok((image.id, warning))
     });
     let (id, warning) = committed.await?;
-    Ok(sharing::with_warning(engine::created(&json!({ "Id": id })), warning))
+    Ok(sharing::with_warning(docker_api::created(&json!({ "Id": id })), warning))
 }
 
 /// The settings that the new image inherits. A task gives those of its image.
 async fn config_of(keeper: &Keeper, facts: &ContainerFacts) -> Result<Config, Fault> {
     match keeper.get(&facts.id) {
         Some(container) => Ok(container.settings().config.clone()),
-        None => keeper::request::image_config(&images::find(keeper.node(), &facts.image_id).await?),
+        None => {
+            standalone::request::image_config(&images::find(keeper.node(), &facts.image_id).await?)
+        }
     }
 }
 
@@ -91,7 +93,7 @@ pub(super) async fn import(keeper: Keeper, request: ApiRequest) -> Answer {
     images::emit_of(&keeper, "import", &image, &image.id);
     let warning =
         sharing::announce(keeper.node(), &image.references, Some(ImageOrigin::Built)).await;
-    let lines = engine::lines(futures::stream::iter([Progress::status(image.id)]));
+    let lines = docker_api::lines(futures::stream::iter([Progress::status(image.id)]));
     Ok(sharing::with_warning(lines, warning))
 }
 

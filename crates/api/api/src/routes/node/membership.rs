@@ -7,8 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::object::{Init, Join, SwarmSpec, UnlockKey};
-use engine::{Answer, ApiRequest};
+use docker_api::object::{Init, Join, SwarmSpec, UnlockKey};
+use docker_api::{Answer, ApiRequest};
 use manager::api::settings_of;
 use types::{Caller, ClusterSpec, ErrorCode, Fault};
 
@@ -52,7 +52,7 @@ pub(crate) async fn init(node: Arc<Node>, mut request: ApiRequest) -> Answer {
         Ok(made)
     });
     let made = made.await?;
-    Ok(engine::json(&made.node.to_string()))
+    Ok(docker_api::json(&made.node.to_string()))
 }
 
 /// The cluster that begins anew has settings already: what was said changes them.
@@ -114,19 +114,19 @@ pub(crate) async fn join(node: Arc<Node>, mut request: ApiRequest) -> Answer {
         availability: join.availability,
     };
     finish(async move { node.join(options).await }).await?;
-    Ok(engine::empty())
+    Ok(docker_api::empty())
 }
 
 pub(crate) async fn leave(node: Arc<Node>, request: ApiRequest) -> Answer {
     let force = request.query.flag("force");
     finish(async move { node.leave(force).await }).await?;
-    Ok(engine::empty())
+    Ok(docker_api::empty())
 }
 
 pub(crate) async fn unlock(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     let UnlockKey { unlock_key } = request.json().await?;
     finish(async move { node.unlock(&unlock_key).await }).await?;
-    Ok(engine::empty())
+    Ok(docker_api::empty())
 }
 
 #[cfg(test)]

@@ -7,17 +7,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use engine::object::create::EndpointSettings;
-use engine::object::{Connect, Container, Disconnect, Network, NetworkRequest, TunnelStatus};
-use engine::{Answer, ApiRequest, Query, escaped};
+use docker_api::object::create::EndpointSettings;
+use docker_api::object::{Connect, Container, Disconnect, Network, NetworkRequest, TunnelStatus};
+use docker_api::{Answer, ApiRequest, Query, escaped};
 use http::{HeaderMap, Method};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use types::{ErrorCode, Fault, NetworkId};
 
-use keeper::Keeper;
 use membership::Node;
 use node_network::{NetworkContainer, NetworkFilter, NetworkView, TunnelTo, Wishes};
+use standalone::Keeper;
 
 use super::{about, finish};
 use crate::routes::cluster::networks::prune_filter;
@@ -34,7 +34,7 @@ async fn of_cluster<T: DeserializeOwned + Default>(
 ) -> Result<Option<(T, HeaderMap)>, Fault> {
     let Ok(cluster) = server.cluster().await else { return Ok(None) };
     let (bytes, headers) = server.ask_whole(&cluster, question, headers).await?;
-    Ok(Some((engine::read(&bytes)?, headers)))
+    Ok(Some((docker_api::read(&bytes)?, headers)))
 }
 
 fn shown(view: &NetworkView) -> Network {
@@ -61,7 +61,7 @@ fn containers(view: &NetworkView) -> BTreeMap<String, Container> {
             let mut all = container.addresses.iter();
             all.find(|text| text.contains(':') == v6).cloned().unwrap_or_default()
         };
-        let id = engine::object::container_id_of(&container.id);
+        let id = docker_api::object::container_id_of(&container.id);
         let shown = Container {
             name: container.name.clone(),
             endpoint_id: types::endpoint_id(&container.id, view.network.id),
@@ -139,7 +139,7 @@ pub(crate) async fn list(server: Server, request: ApiRequest) -> Answer {
         networks.extend(there);
     }
     networks.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
-    let mut response = engine::json(&networks);
+    let mut response = docker_api::json(&networks);
     let age = headers.into_iter().filter_map(|(name, value)| Some((name?, value)));
     response.headers_mut().extend(age.filter(|(name, _)| name.as_str().starts_with("shoal-")));
     Ok(response)
@@ -207,7 +207,7 @@ async fn find(
 pub(crate) async fn get(server: Server, request: ApiRequest) -> Answer {
     let found = find(&server, (&request.parameter, &request.query), request.headers()).await?;
     let (KnownNetwork::Own(network) | KnownNetwork::Cluster(network)) = found;
-    Ok(engine::json(&network))
+    Ok(docker_api::json(&network))
 }
 
 pub(crate) async fn create(server: Server, mut request: ApiRequest) -> Answer {
@@ -225,7 +225,7 @@ pub(crate) async fn create(server: Server, mut request: ApiRequest) -> Answer {
             return Err(Fault::new(ErrorCode::Conflict, message));
         }
         let question = (Method::POST, "/networks/create");
-        let body = engine::json(&wanted).into_body();
+        let body = docker_api::json(&wanted).into_body();
         return server.ask(&cluster, question, body, request.headers()).await;
     }
     let spec = wanted.spec()?;
@@ -234,7 +234,7 @@ pub(crate) async fn create(server: Server, mut request: ApiRequest) -> Answer {
         .await?
         .to_string();
     emit(&server, "create", &id, (&name, driver));
-    Ok(engine::created(&json!({ "Id": id, "Warning": "" })))
+    Ok(docker_api::created(&json!({ "Id": id, "Warning": "" })))
 }
 
 pub(crate) async fn remove(server: Server, request: ApiRequest) -> Answer {
@@ -249,11 +249,11 @@ pub(crate) async fn remove(server: Server, request: ApiRequest) -> Answer {
             let id = network.id.clone();
             finish(async move { node.network().remove(&id).await.map_err(forbidden) }).await?;
             emit(&server, "destroy", &network.id, (&network.name, &network.driver));
-            Ok(engine::no_content())
+            Ok(docker_api::no_content())
         }
         KnownNetwork::Cluster(network) => {
             let path = format!("/networks/{}", network.id);
-            let (question, body) = ((Method::DELETE, path.as_str()), engine::Body::default());
+            let (question, body) = ((Method::DELETE, path.as_str()), docker_api::Body::default());
             let cluster = server.cluster().await?;
             server.ask(&cluster, question, body, request.headers()).await
         }
@@ -296,7 +296,7 @@ pub(crate) async fn prune(server: Server, request: ApiRequest) -> Answer {
         of_cluster::<PruneReport>(&server, (Method::POST, &path), request.headers()).await?;
     names.extend(there.into_iter().flat_map(|(pruned, _)| pruned.networks_deleted));
     let report = PruneReport { networks_deleted: names };
-    Ok(engine::pruned(&request, &report.networks_deleted, &report))
+    Ok(docker_api::pruned(&request, &report.networks_deleted, &report))
 }
 
 /// The container's name among the network's own words for it.
@@ -318,11 +318,11 @@ struct ConnectStandalone {
 
 pub(crate) async fn connect(keeper: Keeper, mut request: ApiRequest) -> Answer {
     let body = request.document().await?;
-    let Connect { container: name, endpoint_config } = engine::of_value(body.clone())?;
+    let Connect { container: name, endpoint_config } = docker_api::of_value(body.clone())?;
     let (network, id) = (request.parameter, container(keeper.node(), &name));
     let connected = finish(async move {
         if let Some(container) = keeper.get(&id) {
-            let ConnectStandalone { endpoint_config } = engine::of_value(body)?;
+            let ConnectStandalone { endpoint_config } = docker_api::of_value(body)?;
             return keeper.connect(&container, &network, endpoint_config).await;
         }
         endpoint_config.refuse_absent()?;
@@ -330,7 +330,7 @@ pub(crate) async fn connect(keeper: Keeper, mut request: ApiRequest) -> Answer {
         let wishes = Wishes::parse(&addresses.ipv4_address, &addresses.ipv6_address, aliases)?;
         keeper.node().connect_network(&network, &id, wishes).await
     });
-    connected.await.map(|()| engine::empty())
+    connected.await.map(|()| docker_api::empty())
 }
 
 pub(crate) async fn disconnect(keeper: Keeper, mut request: ApiRequest) -> Answer {
@@ -342,5 +342,5 @@ pub(crate) async fn disconnect(keeper: Keeper, mut request: ApiRequest) -> Answe
             None => keeper.node().disconnect_network(&network, &id, force).await,
         }
     });
-    disconnected.await.map(|()| engine::empty())
+    disconnected.await.map(|()| docker_api::empty())
 }

@@ -5,14 +5,14 @@
 
 use std::sync::Arc;
 
-use engine::object::{Progress, familiar};
-use engine::{Answer, ApiRequest};
+use docker_api::object::{Progress, familiar};
+use docker_api::{Answer, ApiRequest};
 use futures::StreamExt;
-use keeper::Keeper;
+use interfaces::runtime::RuntimeError;
 use membership::Node;
-use ports::runtime::RuntimeError;
 use runtime::{PushItem, SearchResult};
 use serde_json::json;
+use standalone::Keeper;
 use types::{ErrorCode, Fault};
 
 use super::fault;
@@ -52,7 +52,7 @@ pub(crate) async fn push(keeper: Keeper, request: ApiRequest) -> Answer {
             Err(error) => vec![json!(Progress::failed(fault(&error).to_string()))],
         })
     });
-    Ok(engine::lines(futures::stream::iter([first]).chain(lines)))
+    Ok(docker_api::lines(futures::stream::iter([first]).chain(lines)))
 }
 
 pub(crate) async fn search(node: Arc<Node>, request: ApiRequest) -> Answer {
@@ -82,5 +82,5 @@ pub(crate) async fn search(node: Arc<Node>, request: ApiRequest) -> Answer {
             "star_count": one.star_count, "is_official": one.is_official, "is_automated": false,
         })
     };
-    Ok(engine::json(&found.into_iter().map(shown).collect::<Vec<_>>()))
+    Ok(docker_api::json(&found.into_iter().map(shown).collect::<Vec<_>>()))
 }

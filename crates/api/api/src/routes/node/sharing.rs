@@ -5,11 +5,11 @@
 
 use std::sync::Arc;
 
-use engine::object::{Descriptor, Distribution, Progress, familiar};
-use engine::{Answer, ApiRequest, Body};
+use docker_api::object::{Descriptor, Distribution, Progress, familiar};
+use docker_api::{Answer, ApiRequest, Body};
 use http::{HeaderValue, Response};
+use interfaces::runtime::ImageRecord;
 use membership::Node;
-use ports::runtime::ImageRecord;
 use serde_json::json;
 use types::{ErrorCode, Fault, ImageOrigin, NodeRole, SharedImage};
 
@@ -39,7 +39,7 @@ pub(super) fn with_warning(
     warning: Option<Progress>,
 ) -> Response<Body> {
     if let Some(value) = warning.and_then(|warning| HeaderValue::try_from(warning.status).ok()) {
-        response.headers_mut().insert(engine::WARNING, value);
+        response.headers_mut().insert(docker_api::WARNING, value);
     }
     response
 }
@@ -64,7 +64,7 @@ pub(super) async fn remove_elsewhere(node: &Node, name: &str, missing: Fault) ->
         return Err(Fault::new(ErrorCode::PermissionDenied, message).hint("remove it on a manager"));
     }
     node.withdraw_image(&record.name).await?;
-    Ok(engine::json(&json!([{ "Untagged": familiar(&record.name) }])))
+    Ok(docker_api::json(&json!([{ "Untagged": familiar(&record.name) }])))
 }
 
 /// The answer in place of a registry's for a built image, so that clients pin it. A loaded one is
@@ -88,7 +88,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
     let missing = || Fault::new(ErrorCode::NotFound, format!("no node has built or loaded {name}"));
     let record = node.shared_image(name).ok_or_else(missing)?;
     let keepers: Vec<String> = record.keepers.iter().map(ToString::to_string).collect();
-    Ok(engine::json(&json!({
+    Ok(docker_api::json(&json!({
         "Id": record.id, "Origin": record.origin, "Keepers": keepers,
         "Node": record.node.to_string(), "NamedBy": record.named_by.map(NodeRole::name),
     })))

@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engine::object::ImageSummary;
-use engine::{Answer, ApiRequest};
+use docker_api::object::ImageSummary;
+use docker_api::{Answer, ApiRequest};
 use membership::Node;
 use serde_json::{Value, json};
 use types::{ErrorCode, Fault};
@@ -64,7 +64,7 @@ pub(crate) async fn disk_usage(server: Server, request: ApiRequest) -> Answer {
             .for_each(|one| usage.add(if one.shared { 0 } else { one.size as u64 }, one.in_use));
         form.add(&mut shown, "BuildCache", all.iter().map(builds::shown).collect(), usage);
     }
-    Ok(engine::json(&shown))
+    Ok(docker_api::json(&shown))
 }
 
 async fn volumes(node: &Node) -> Result<(Vec<Value>, Usage), Fault> {

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use engine::object::{Component, Info, LocalSwarm, Peer, Platform, Plugins, Version};
-use engine::{Answer, ApiRequest};
+use docker_api::object::{Component, Info, LocalSwarm, Peer, Platform, Plugins, Version};
+use docker_api::{Answer, ApiRequest};
 use http::HeaderValue;
-use ports::runtime::{ContainerState, RegistryAuth};
+use interfaces::runtime::{ContainerState, RegistryAuth};
 use serde_json::json;
 use types::{ErrorCode, Fault, NetworkDriver};
 
@@ -41,7 +41,7 @@ pub(crate) async fn ping(node: Arc<Node>, _: ApiRequest) -> Answer {
         Some(("active", false)) => "active/worker",
         Some((state, _)) => state,
     };
-    let mut response = engine::text("OK");
+    let mut response = docker_api::text("OK");
     let headers = response.headers_mut();
     headers.insert("swarm", HeaderValue::from_static(swarm));
     headers.insert("builder-version", HeaderValue::from_static("2"));
@@ -61,7 +61,7 @@ fn dotted((major, minor): (u32, u32)) -> String {
 }
 
 pub(crate) async fn version(node: Arc<Node>, _: ApiRequest) -> Answer {
-    let (api, oldest) = (dotted(engine::API_VERSION), dotted(engine::API_VERSION_MIN));
+    let (api, oldest) = (dotted(docker_api::API_VERSION), dotted(docker_api::API_VERSION_MIN));
     let details = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
         pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
     };
@@ -86,7 +86,7 @@ pub(crate) async fn version(node: Arc<Node>, _: ApiRequest) -> Answer {
         version: version.to_owned(),
         details,
     };
-    Ok(engine::json(&Version {
+    Ok(docker_api::json(&Version {
         platform: Platform { name: format!("Shoal {VERSION}") },
         components: vec![
             component("Engine", DOCKER_VERSION, engine),
@@ -112,7 +112,7 @@ pub(crate) async fn info(node: Arc<Node>, _: ApiRequest) -> Answer {
     let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
     let (swarm, warnings) = swarm(&node).await;
     let labels = node.options.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
-    Ok(engine::json(&Info {
+    Ok(docker_api::json(&Info {
         id: node.options.id.clone(),
         containers: containers.len() as u64,
         containers_running: running.saturating_sub(paused),
@@ -221,9 +221,9 @@ pub(crate) async fn auth(node: Arc<Node>, mut request: ApiRequest) -> Answer {
         .check_login(&server, &auth)
         .await
         .map_err(|error| Fault::new(ErrorCode::Unauthenticated, base::chain(&error).to_string()))?;
-    Ok(engine::json(&json!({ "Status": "Login Succeeded", "IdentityToken": "" })))
+    Ok(docker_api::json(&json!({ "Status": "Login Succeeded", "IdentityToken": "" })))
 }
 
 pub(crate) async fn no_plugins(_: Arc<Node>, _: ApiRequest) -> Answer {
-    Ok(engine::json(&json!([])))
+    Ok(docker_api::json(&json!([])))
 }

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use base::Timestamp;
-use engine::{Answer, ApiRequest};
-use keeper::Keeper;
+use docker_api::{Answer, ApiRequest};
 use membership::Node;
 use runtime::Volume;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use standalone::Keeper;
 use types::last_copy::{self, Deletion, Permit};
 use types::{ErrorCode, Fault, Labels, VolumePolicy};
 
@@ -45,7 +45,7 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> Answer {
     };
     let all = node.runtime.volumes().map_err(|error| fault(&error))?;
     let volumes: Vec<Value> = all.iter().filter(listed).map(|one| shown(&node, one)).collect();
-    Ok(engine::json(&json!({ "Volumes": volumes, "Warnings": null })))
+    Ok(docker_api::json(&json!({ "Volumes": volumes, "Warnings": null })))
 }
 
 fn find(node: &Node, name: &str) -> Result<Volume, Fault> {
@@ -54,7 +54,7 @@ fn find(node: &Node, name: &str) -> Result<Volume, Fault> {
 }
 
 pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
-    Ok(engine::json(&shown(&node, &find(&node, &request.parameter)?)))
+    Ok(docker_api::json(&shown(&node, &find(&node, &request.parameter)?)))
 }
 
 #[derive(Default, Deserialize)]
@@ -87,7 +87,7 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     let made = node.runtime.create_volume(&wanted.name, volume).await;
     let made = made.map_err(|error| fault(&error))?;
     about(&request, &made.name);
-    Ok(engine::created(&shown(&node, &made)))
+    Ok(docker_api::created(&shown(&node, &made)))
 }
 
 /// Refuses labels that would promise a copy or a backup which is never made.
@@ -113,7 +113,7 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
     let name = &request.parameter;
     let force = request.query.flag("force");
     if let Err(missing) = find(&node, name) {
-        return if force { Ok(engine::no_content()) } else { Err(missing) };
+        return if force { Ok(docker_api::no_content()) } else { Err(missing) };
     }
     if let Some(container) = node.runtime.user_of_volume(name) {
         let message =
@@ -124,7 +124,7 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
         .remove_volume(name, Permit::named_by_user())
         .await
         .map_err(|error| fault(&error))?;
-    Ok(engine::no_content())
+    Ok(docker_api::no_content())
 }
 
 /// As docker's: those without a name, unless all are wanted, as clients before 1.42 do.
@@ -157,5 +157,5 @@ pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
     }
     keeper.events().pruned("volume", bytes);
     let report = json!({ "VolumesDeleted": removed, "SpaceReclaimed": bytes });
-    Ok(engine::pruned(&request, &removed, &report))
+    Ok(docker_api::pruned(&request, &removed, &report))
 }

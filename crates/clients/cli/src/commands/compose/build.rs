@@ -173,7 +173,7 @@ fn request(project: &Project, name: &str, overrides: &Overrides) -> Result<Reque
     ];
     let insecure = build["privileged"].is_set().then(|| "security.insecure".to_owned());
     let secrets = project.build_secrets(build, &read_file)?.into_iter();
-    let limits = engine::of_value(compose::ulimits(build));
+    let limits = docker_api::of_value(compose::ulimits(build));
     Ok(Request {
         tag: [vec![project.image(name)], texts("tags")].concat(),
         context: context.to_owned(),

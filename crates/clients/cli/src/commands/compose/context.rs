@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use compose::container::label;
 use compose::{Node, Options, Project};
-use engine::object::ContainerSummary;
+use docker_api::object::ContainerSummary;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use http::Method;

@@ -4,7 +4,7 @@
 //! Invariant: volumes go only with `--volumes`, and never external ones or another project's.
 
 use compose::Node;
-use engine::escaped;
+use docker_api::escaped;
 use serde_json::Value as Json;
 use types::ErrorCode;
 

@@ -6,7 +6,7 @@
 
 use compose::container::{self, Replica, label};
 use compose::{Node, Target};
-use engine::escaped;
+use docker_api::escaped;
 use serde_json::{Value as Json, json};
 
 use super::context::{Container, Context, Order, each};

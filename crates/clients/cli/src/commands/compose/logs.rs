@@ -205,7 +205,7 @@ impl<'a> Follower<'a> {
             let mut output = Output::open(daemon, Method::GET, &path).await?;
             let mut pending = [Vec::new(), Vec::new()];
             while let Some((stream, bytes)) = output.next().await? {
-                let line = &mut pending[usize::from(stream == engine::Stream::Stderr)];
+                let line = &mut pending[usize::from(stream == docker_api::Stream::Stderr)];
                 for part in bytes.split_inclusive(|byte| *byte == b'\n') {
                     line.extend(part);
                     if line.ends_with(b"\n") || line.len() > LINE_BYTES_MAX {

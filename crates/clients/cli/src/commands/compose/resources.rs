@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use compose::container::{self, label};
 use compose::{Node, Project};
-use engine::escaped;
+use docker_api::escaped;
 
 use super::build::Selection;
 use super::context::{Context, Opener, each};

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use compose::container::label;
-use engine::object::Event;
+use docker_api::object::Event;
 use http::Method;
 use serde_json::{Value as Json, json};
 
@@ -119,7 +119,7 @@ pub(super) async fn ps(at: Opener<'_>, args: &Ps) -> Result<(), CliError> {
     }
     let mut rows: Vec<Row> = Vec::new();
     for one in &all {
-        let listed = engine::of_value(json!(one.0)).map_err(|why| CliError::senseless(&why))?;
+        let listed = docker_api::of_value(json!(one.0)).map_err(|why| CliError::senseless(&why))?;
         let state = context.find(&one.path("/json")).await?.unwrap_or_default()["State"].take();
         let publisher = |port: &Json| {
             json!({
@@ -195,7 +195,7 @@ pub(super) async fn events(at: Opener<'_>, args: &Events) -> Result<(), CliError
         path += &crate::commands::logs::moment(name, text.as_deref().unwrap_or_default())?;
     }
     let mut lines =
-        Lines::of(daemon.send(request(Method::GET, &path, engine::Body::default())?).await?);
+        Lines::of(daemon.send(request(Method::GET, &path, docker_api::Body::default())?).await?);
     while let Some(Event { action, mut actor, time_nano, .. }) = lines.next().await? {
         let service = actor.attributes.remove(label::SERVICE).unwrap_or_default();
         if !args.services.names.is_empty() && !context.chosen.contains(&service) {

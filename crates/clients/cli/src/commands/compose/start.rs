@@ -122,7 +122,7 @@ impl Context<'_> {
             header.set_mtime(crate::commands::now().0 / 1_000);
             archive.append_data(&mut header, path.trim_start_matches('/'), &content[..])?;
         }
-        let asked = request(Method::PUT, path, engine::full(archive.into_inner()?))?;
+        let asked = request(Method::PUT, path, docker_api::full(archive.into_inner()?))?;
         self.ask(async |daemon| read(daemon.send(asked).await?).await).await
     }
 

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use engine::{Body, HijackedStream, escaped};
+use docker_api::{Body, HijackedStream, escaped};
 use http::Method;
 use nix::sys::signal::Signal;
 use serde_json::Value as Json;

@@ -3,8 +3,8 @@
 //! Owns: their options and requests. Does not know: streams.
 //! Invariant: a name is printed once the daemon has done what was asked, in the order given.
 
-use engine::escaped;
-use engine::object::Created;
+use docker_api::escaped;
+use docker_api::object::Created;
 use futures::StreamExt;
 use http::Method;
 use serde::Deserialize;

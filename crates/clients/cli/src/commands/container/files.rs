@@ -5,7 +5,7 @@
 
 use std::path::PathBuf;
 
-use engine::object::Created;
+use docker_api::object::Created;
 use serde::Deserialize;
 
 use super::path_of;

@@ -5,7 +5,7 @@
 
 use std::io::Write;
 
-use engine::{Frames, Stream, escaped};
+use docker_api::{Frames, Stream, escaped};
 use http::{HeaderValue, Method, header};
 
 use crate::client::{Daemon, piece, request};
@@ -71,7 +71,7 @@ pub(super) async fn logs(daemon: &mut Daemon, args: &Logs) -> Result<(), CliErro
 
 /// The output of a program, in the body of an answer.
 pub(crate) struct Output {
-    body: engine::Body,
+    body: docker_api::Body,
     /// `None`: it is a terminal's, which has no frames.
     frames: Option<Frames>,
 }
@@ -82,7 +82,7 @@ impl Output {
         method: Method,
         path: &str,
     ) -> Result<Self, CliError> {
-        let mut asked = request(method, path, engine::Body::default())?;
+        let mut asked = request(method, path, docker_api::Body::default())?;
         // Without it the daemon takes this for a client that reads frames only.
         asked.headers_mut().insert(header::ACCEPT, HeaderValue::from_static("*/*"));
         let answer = daemon.send(asked).await?;

@@ -7,7 +7,7 @@
 use std::fs::File;
 use std::io::{ErrorKind, Write};
 
-use engine::object::Created;
+use docker_api::object::Created;
 use http::Method;
 use serde_json::{Value as Json, json};
 

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use engine::escaped;
+use docker_api::escaped;
 use http::{Method, Response};
 use serde_json::{Value, json};
 
@@ -101,8 +101,8 @@ pub(super) async fn ask(
     method: Method,
     path: &str,
     image: &str,
-) -> Result<Response<engine::Body>, CliError> {
-    let mut request = request(method, path, engine::Body::default())?;
+) -> Result<Response<docker_api::Body>, CliError> {
+    let mut request = request(method, path, docker_api::Body::default())?;
     if let Some(login) = login(image).await? {
         request.headers_mut().insert(REGISTRY_LOGIN, login);
     }

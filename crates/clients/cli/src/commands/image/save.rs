@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 
-use engine::{Body, escaped};
+use docker_api::{Body, escaped};
 use http::Method;
 
 use crate::client::{Daemon, piece, request};

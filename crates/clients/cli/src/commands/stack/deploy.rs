@@ -6,7 +6,7 @@
 use std::time::Instant;
 
 use base::Timestamp;
-use engine::object::Created;
+use docker_api::object::Created;
 use http::Method;
 use serde_json::Value as Json;
 
@@ -133,7 +133,7 @@ async fn apply(
         Some(old) => {
             // New content of a secret has changed the service since the plan.
             let path = format!("/services/{}", old.id);
-            let live: engine::object::Service = daemon.get(&path).await?;
+            let live: docker_api::object::Service = daemon.get(&path).await?;
             spec.task.force_update = live.spec.task.force_update;
             (format!("{path}/update?version={}", live.version.index), UPDATE)
         }

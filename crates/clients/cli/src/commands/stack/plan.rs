@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use compose::stack::{self, IMAGE, NAMESPACE};
 use compose::{Project, Target};
-use engine::{escaped, object};
+use docker_api::{escaped, object};
 use http::HeaderValue;
 use serde_json::{Value as Json, json};
 use types::{ServiceMode, ServiceSpec};
@@ -70,7 +70,7 @@ pub(super) fn specs(project: &Project) -> Result<Vec<(&str, ServiceSpec)>, CliEr
     let spec = |name: &str| {
         let wrong =
             |why: String| project.root["services"][name].error(format!("service {name}: {why}"));
-        let spec = engine::of_value::<ServiceSpec>(stack::service(project, name, &read_file)?);
+        let spec = docker_api::of_value::<ServiceSpec>(stack::service(project, name, &read_file)?);
         let spec = spec.map_err(|why| wrong(why.to_string()))?;
         spec.check(types::limits::FORMAT_LEVEL).map(|()| spec).map_err(|why| wrong(why.to_string()))
     };

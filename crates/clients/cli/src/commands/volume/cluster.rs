@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use base::Timestamp;
 use clap::Subcommand;
-use engine::object::{ClusterVolume, UNREADABLE_HEADER};
-use engine::{Body, escaped};
+use docker_api::object::{ClusterVolume, UNREADABLE_HEADER};
+use docker_api::{Body, escaped};
 use http::Method;
 use serde_json::{Value, json};
 

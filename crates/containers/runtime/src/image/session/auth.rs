@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Instant;
 
-use ports::runtime::{RegistryAuth, RuntimeError};
+use interfaces::runtime::{RegistryAuth, RuntimeError};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 
 use super::Session;

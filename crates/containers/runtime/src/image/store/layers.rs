@@ -12,7 +12,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError};
 
-use ports::runtime::RuntimeError;
+use interfaces::runtime::RuntimeError;
 use tokio::sync::OwnedMutexGuard;
 
 use super::{FILES_DIR, ImageStore, make_dir_mode, remove_any};

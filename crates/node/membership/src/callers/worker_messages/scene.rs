@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures::channel::mpsc;
 use futures::{SinkExt, StreamExt};
+use interfaces::store::Store as _;
 use pki::{ExpectedPeer, NodeTls, wall_now};
-use ports::store::Store as _;
 use state::{Author, Change, ChangeSet, Proposal, Snapshot};
 use tonic::transport::Channel;
 use types::{
@@ -95,7 +95,7 @@ impl TestNode {
     pub(super) async fn ask_for_peer(&self, request: &v1::PeerRequest) -> v1::PeerReply {
         let protocol = manager::peers::PROTOCOL;
         let connector = pki::connector_for(&self.tls, ExpectedPeer::default(), protocol).unwrap();
-        let mut stream: ports::peers::PeerStream =
+        let mut stream: interfaces::peers::PeerStream =
             Box::new(connector.open(&self.address).await.unwrap());
         manager::peers::ask(&mut stream, request).await.unwrap()
     }

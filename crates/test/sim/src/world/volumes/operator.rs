@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ports::Store as _;
+use interfaces::Store as _;
 use state::{Author, Change, ChangeSet, Proposal};
 use types::{ServiceMode, ServiceSpec, Volume, VolumeAction, VolumeJob, VolumePhase};
 
@@ -13,7 +13,7 @@ impl World {
     fn propose_later(&self, changes: Vec<Change>) {
         let store = self.group.store(self.group.leader().unwrap_or(0));
         let atoms = vec![ChangeSet { author: Author::Api, changes }];
-        let proposal = Proposal::new(ports::Clock::now(&self.clock), atoms);
+        let proposal = Proposal::new(interfaces::Clock::now(&self.clock), atoms);
         tokio::spawn(async move { store.propose(proposal).await });
     }
 

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use builder::Pace;
 use buildkit::proto::Exporter;
 use buildkit::{Event, Job};
-use engine::{Answer, ApiRequest, Query};
+use docker_api::{Answer, ApiRequest, Query};
 use futures::{StreamExt, TryStreamExt, stream};
 use http_body_util::BodyExt;
 use serde::Deserialize;
@@ -64,7 +64,7 @@ pub(crate) async fn build(server: Server, request: ApiRequest) -> Answer {
         }
     });
     let end = stream::once(async move { task.join_all().await.concat() });
-    Ok(engine::lines(progress.chain(end).flat_map(stream::iter)))
+    Ok(docker_api::lines(progress.chain(end).flat_map(stream::iter)))
 }
 
 /// The query in BuildKit's words.
@@ -170,7 +170,7 @@ fn last_lines(response: &BTreeMap<String, String>, pace: Pace, is_quiet: bool) -
         lines.push(text(&format!("Successfully built {:.12}\n", id.trim_start_matches("sha256:"))));
         let names = response.get("image.name").into_iter().flat_map(|names| names.split(','));
         lines.extend(names.map(|name| {
-            text(&format!("Successfully tagged {}\n", engine::object::familiar(name)))
+            text(&format!("Successfully tagged {}\n", docker_api::object::familiar(name)))
         }));
     }
     lines.extend(is_quiet.then(|| text(&format!("{id}\n"))));

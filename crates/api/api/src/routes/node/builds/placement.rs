@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use buildkit::{Failure, Placement, RemoteBuilder};
-use engine::{Answer, ApiRequest, Body, Line};
+use docker_api::{Answer, ApiRequest, Body, Line};
 use futures::{FutureExt, StreamExt};
 use http::{Request, Uri};
 use manager::Turn;
@@ -42,7 +42,7 @@ async fn place(server: Server, caller: Arc<Caller>) -> anyhow::Result<Option<Rem
     };
     // As a client of this node, so that the requests take their usual way with their caller.
     let (near, far) = tokio::io::duplex(BUFFER_BYTES);
-    tokio::spawn(engine::serve(far, move |request| {
+    tokio::spawn(docker_api::serve(far, move |request| {
         let (server, caller) = (server.clone(), Arc::clone(&caller));
         async move { server.answer(caller, request).await }
     }));
@@ -65,8 +65,8 @@ async fn place(server: Server, caller: Arc<Caller>) -> anyhow::Result<Option<Rem
 
 async fn body_of(answer: http::Response<Body>) -> anyhow::Result<bytes::Bytes> {
     let (head, body) = answer.into_parts();
-    let bytes = engine::whole_up_to(body, ANSWER_BYTES_MAX).await?;
-    anyhow::ensure!(head.status.is_success(), engine::fault_of(head.status, &bytes));
+    let bytes = docker_api::whole_up_to(body, ANSWER_BYTES_MAX).await?;
+    anyhow::ensure!(head.status.is_success(), docker_api::fault_of(head.status, &bytes));
     Ok(bytes)
 }
 
@@ -89,7 +89,7 @@ pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
         surveys.push(ask_nodes::<f64>(&turn, &node.id.to_string(), NODE_PATH.into())?);
     }
     let loads = surveys.collect::<Vec<_>>().await.into_iter().flatten();
-    Ok(engine::json(&Vec::<Candidate>::from_iter(
+    Ok(docker_api::json(&Vec::<Candidate>::from_iter(
         loads.map(|(id, load)| (load, turn.view.node_name(id), id.to_string())),
     )))
 }
@@ -108,7 +108,7 @@ pub(crate) async fn connect(turn: Turn, request: ApiRequest) -> Answer {
 }
 
 pub(crate) async fn load(server: Server, _: ApiRequest) -> Answer {
-    Ok(engine::json(&server.builds().builder.load()))
+    Ok(docker_api::json(&server.builds().builder.load()))
 }
 
 /// As `/grpc`, but its builds stay on this node.

@@ -7,13 +7,13 @@ use std::convert::Infallible;
 use std::future::ready;
 
 use bytes::Bytes;
-use engine::{Answer, ApiRequest, Stream};
+use docker_api::{Answer, ApiRequest, Stream};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
-use keeper::{Keeper, find};
-use ports::runtime::{LogOptions, LogStream, Runtime};
+use interfaces::runtime::{LogOptions, LogStream, Runtime};
 use runtime::{Attach, ContainerFacts, Reader, Writer};
+use standalone::{Keeper, find};
 use tokio::io::AsyncWriteExt;
 use types::Fault;
 
@@ -49,11 +49,11 @@ pub(crate) async fn streams(keeper: Keeper, mut request: ApiRequest) -> Answer {
         true => finish(live(keeper, facts.id, wanted)).await?,
         false => ready(None).boxed(),
     };
-    let kind = engine::output_kind(tty);
+    let kind = docker_api::output_kind(tty);
     let Some(hijack) = request.hijack() else {
         let live = live.into_stream().filter_map(ready);
         let live = live.flat_map(move |streams| attached::output(streams, tty));
-        return Ok(engine::stream(kind, past.map(Ok::<_, Infallible>).chain(live)));
+        return Ok(docker_api::stream(kind, past.map(Ok::<_, Infallible>).chain(live)));
     };
     let (response, taken) = hijack.grant(kind);
     tokio::spawn(async move {
@@ -88,7 +88,7 @@ fn replay(keeper: &Keeper, facts: &ContainerFacts, wanted: Attach) -> BoxStream<
             LogStream::Stdout => (Stream::Stdout, wanted.stdout),
             LogStream::Stderr => (Stream::Stderr, wanted.stderr),
         };
-        is_wanted.then(|| engine::output(tty, stream, &[&line.data]))
+        is_wanted.then(|| docker_api::output(tty, stream, &[&line.data]))
     });
     lines.boxed()
 }

@@ -6,14 +6,14 @@
 use std::sync::Arc;
 
 use base::Millis;
-use engine::object::create::CreateRequest;
-use engine::{Answer, ApiRequest, Body};
+use docker_api::object::create::CreateRequest;
+use docker_api::{Answer, ApiRequest, Body};
 use http::{Response, StatusCode};
-use keeper::request::{grace_of, parse_signal};
-use keeper::{Goal, Keeper, Standalone, StopOptions, WaitCondition, during, find};
+use interfaces::runtime::{ContainerState, Runtime, RuntimeError};
 use membership::Node;
-use ports::runtime::{ContainerState, Runtime, RuntimeError};
 use serde_json::json;
+use standalone::request::{grace_of, parse_signal};
+use standalone::{Goal, Keeper, Standalone, StopOptions, WaitCondition, during, find};
 use types::{ErrorCode, Fault, Platform, limits};
 
 use super::{find_running, long_id};
@@ -47,7 +47,7 @@ pub(crate) async fn create(keeper: Keeper, mut request: ApiRequest) -> Answer {
     let (id, mut warnings) = finish(async move { keeper.create(&name, wanted).await }).await?;
     warnings.extend(source);
     about(&request, &id);
-    Ok(engine::created(&json!({ "Id": id, "Warnings": warnings })))
+    Ok(docker_api::created(&json!({ "Id": id, "Warnings": warnings })))
 }
 
 async fn check_platform(node: &Node, image: &str, platform: &str) -> Result<(), Fault> {
@@ -62,14 +62,14 @@ async fn check_platform(node: &Node, image: &str, platform: &str) -> Result<(), 
     let message = format!(
         "image with reference {} was found but does not provide the specified platform \
          ({platform})",
-        engine::object::familiar(&name)
+        docker_api::object::familiar(&name)
     );
     Err(Fault::new(ErrorCode::NotFound, message))
 }
 
 /// 204, or 304 where there was nothing to do.
 fn status_of(changed: bool) -> Response<Body> {
-    let mut response = engine::no_content();
+    let mut response = docker_api::no_content();
     if !changed {
         *response.status_mut() = StatusCode::NOT_MODIFIED;
     }
@@ -128,7 +128,7 @@ pub(crate) async fn restart(keeper: Keeper, request: ApiRequest) -> Answer {
     finish(async move { keeper.restart(&container, options).await })
         .await
         .map_err(during(&step))?;
-    Ok(engine::no_content())
+    Ok(docker_api::no_content())
 }
 
 pub(crate) async fn kill(keeper: Keeper, request: ApiRequest) -> Answer {
@@ -142,33 +142,33 @@ pub(crate) async fn kill(keeper: Keeper, request: ApiRequest) -> Answer {
         keeper.events().container(&facts, "kill", &[("signal", &signal.to_string())]);
         node.runtime.signal(&facts.id, signal).await.map_err(|error| fault(&error))
     });
-    killed.await.map(|()| engine::no_content()).map_err(during(&step))
+    killed.await.map(|()| docker_api::no_content()).map_err(during(&step))
 }
 
 pub(crate) async fn pause(keeper: Keeper, request: ApiRequest) -> Answer {
     let container = standalone(&keeper, &request.parameter)?;
     finish(async move { keeper.pause(&container).await }).await?;
-    Ok(engine::no_content())
+    Ok(docker_api::no_content())
 }
 
 pub(crate) async fn unpause(keeper: Keeper, request: ApiRequest) -> Answer {
     let container = standalone(&keeper, &request.parameter)?;
     finish(async move { keeper.unpause(&container).await }).await?;
-    Ok(engine::no_content())
+    Ok(docker_api::no_content())
 }
 
 pub(crate) async fn rename(keeper: Keeper, request: ApiRequest) -> Answer {
     let container = standalone(&keeper, &request.parameter)?;
     let name = request.query.get("name").to_owned();
     finish(async move { keeper.rename(&container, &name).await }).await?;
-    Ok(engine::no_content())
+    Ok(docker_api::no_content())
 }
 
 pub(crate) async fn update(keeper: Keeper, mut request: ApiRequest) -> Answer {
     let change = request.json().await?;
     let container = standalone(&keeper, &request.parameter)?;
     let warnings = finish(async move { keeper.update(&container, change).await }).await?;
-    Ok(engine::json(&json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) })))
+    Ok(docker_api::json(&json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) })))
 }
 
 pub(crate) async fn wait(keeper: Keeper, request: ApiRequest) -> Answer {
@@ -197,7 +197,7 @@ pub(crate) async fn wait(keeper: Keeper, request: ApiRequest) -> Answer {
             None => json!({ "StatusCode": code }),
         }
     });
-    Ok(engine::lines(ended))
+    Ok(docker_api::lines(ended))
 }
 
 pub(crate) async fn remove(keeper: Keeper, request: ApiRequest) -> Answer {
@@ -215,7 +215,7 @@ pub(crate) async fn remove(keeper: Keeper, request: ApiRequest) -> Answer {
             false => keeper.remove(&container, goal).await,
         }
     });
-    removed.await.map(|()| engine::no_content())
+    removed.await.map(|()| docker_api::no_content())
 }
 
 pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
@@ -240,12 +240,12 @@ pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
     let (ids, bytes) = pruned.await?;
     let deleted = (!ids.is_empty()).then_some(&ids);
     let report = json!({ "ContainersDeleted": deleted, "SpaceReclaimed": bytes });
-    Ok(engine::pruned(&request, &ids, &report))
+    Ok(docker_api::pruned(&request, &ids, &report))
 }
 
 pub(crate) async fn halt_all(keeper: Keeper, _: ApiRequest) -> Answer {
     finish(async move { keeper.halt_all().await }).await?;
-    Ok(engine::no_content())
+    Ok(docker_api::no_content())
 }
 
 /// Of a task's container whose end nobody saw.

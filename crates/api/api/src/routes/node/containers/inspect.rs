@@ -4,13 +4,13 @@
 //! Invariant: a standalone container shows its request, with the defaults filled in.
 
 use base::Timestamp;
-use engine::object::add_settings;
-use engine::object::create::EndpointSettings;
-use engine::{Answer, ApiRequest};
-use keeper::{Keeper, Link, Settings, Status, find};
+use docker_api::object::add_settings;
+use docker_api::object::create::EndpointSettings;
+use docker_api::{Answer, ApiRequest};
 use membership::Node;
 use runtime::{ContainerFacts, HealthReport, MountFacts};
 use serde_json::{Map, Value, json};
+use standalone::{Keeper, Link, Settings, Status, find};
 use types::{Fault, TaskId};
 
 use super::long_id;
@@ -64,7 +64,7 @@ pub(crate) async fn get(keeper: Keeper, request: ApiRequest) -> Answer {
     if request.version() < (1, 52) {
         add_older_fields(&view, request.version(), &mut shown["NetworkSettings"]);
     }
-    Ok(engine::json(&shown))
+    Ok(docker_api::json(&shown))
 }
 
 fn network_settings(view: &ContainerView) -> Value {

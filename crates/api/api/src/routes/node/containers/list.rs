@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 
 use base::Timestamp;
-use engine::object::{ContainerSummary, HostSummary};
-use engine::{Answer, ApiRequest, Filters, Query, human_duration};
-use keeper::request::ports::parse_range;
-use keeper::{Keeper, Status, find};
+use docker_api::object::{ContainerSummary, HostSummary};
+use docker_api::{Answer, ApiRequest, Filters, Query, human_duration};
+use interfaces::runtime::Runtime as _;
 use membership::Node;
-use ports::runtime::Runtime as _;
 use regex_lite::Regex;
 use serde_json::{Value, json};
+use standalone::request::ports::parse_range;
+use standalone::{Keeper, Status, find};
 use types::{ErrorCode, Fault, Labels, PortProtocol};
 
 use super::long_id;
@@ -66,7 +66,7 @@ pub(crate) async fn get(keeper: Keeper, request: ApiRequest) -> Answer {
             break;
         }
     }
-    Ok(engine::json(&shown))
+    Ok(docker_api::json(&shown))
 }
 
 /// All rows with their sizes, and `true` for those that run.

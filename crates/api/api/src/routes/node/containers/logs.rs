@@ -5,13 +5,13 @@
 use std::future::ready;
 
 use base::Timestamp;
-use engine::object::{log_attributes, log_details};
-use engine::{Answer, ApiRequest, Stream};
+use docker_api::object::{log_attributes, log_details};
+use docker_api::{Answer, ApiRequest, Stream};
 use futures::StreamExt;
-use keeper::{Keeper, Settings, find};
+use interfaces::runtime::{LogOptions, LogStream, Runtime};
 use membership::Node;
-use ports::runtime::{LogOptions, LogStream, Runtime};
 use runtime::ContainerFacts;
+use standalone::{Keeper, Settings, find};
 use types::{ErrorCode, Fault, LogDriver, TaskSpec};
 
 use crate::server::cluster_of;
@@ -30,7 +30,7 @@ pub(crate) async fn get(keeper: Keeper, request: ApiRequest) -> Answer {
         return Err(Fault::new(ErrorCode::Unimplemented, message));
     }
     let moment = |name: &str| {
-        let at = engine::moment(query, name, node.now())?;
+        let at = docker_api::moment(query, name, node.now())?;
         Ok::<_, Fault>((at != 0).then_some(Timestamp(at)))
     };
     let options = LogOptions {
@@ -67,10 +67,10 @@ pub(crate) async fn get(keeper: Keeper, request: ApiRequest) -> Answer {
             head += &details;
         }
         *begin = line.data.last() == Some(&b'\n');
-        let written = engine::output(tty, stream, &[head.as_bytes(), &line.data]);
+        let written = docker_api::output(tty, stream, &[head.as_bytes(), &line.data]);
         ready(wanted.then_some(Ok(written)))
     });
-    Ok(engine::stream(engine::output_kind(tty), lines))
+    Ok(docker_api::stream(docker_api::output_kind(tty), lines))
 }
 
 /// The pairs before each line that the log options choose. Only managers know those of a task.

@@ -9,14 +9,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use base::Timestamp;
-use engine::object::create::EndpointSettings;
-use engine::object::{ContainerState as StateView, familiar};
-use keeper::{Keeper, MountPoint, Settings, Status};
+use docker_api::object::create::EndpointSettings;
+use docker_api::object::{ContainerState as StateView, familiar};
+use interfaces::runtime::{ContainerState, Exit, Health};
 use membership::Node;
 use node_network::{EndpointFacts, NetworkFacts};
-use ports::runtime::{ContainerState, Exit, Health};
 use runtime::{ContainerFacts, MountFacts};
 use serde_json::{Map, Value, json};
+use standalone::{Keeper, MountPoint, Settings, Status};
 use types::{MountKind, NetworkId, PortProtocol};
 
 use super::long_id;
@@ -117,7 +117,7 @@ impl ContainerView {
         let network = self.network.as_ref().filter(|all| all.endpoints.iter().all(is_own));
         let Some(network) = network else { return Ports::new() };
         let exposed =
-            self.settings.iter().flat_map(|all| keeper::request::ports::exposed(&all.config));
+            self.settings.iter().flat_map(|all| standalone::request::ports::exposed(&all.config));
         let mut all: Ports = exposed.map(|port| (port, Vec::new())).collect();
         for port in &network.ports {
             // Clients fail at anything but an address, and a service may name an interface.
@@ -164,7 +164,8 @@ impl ContainerView {
     /// Adds the bytes of its own layer, and those with its image.
     pub(super) async fn add_sizes(&self, node: &Node, shown: &mut Value) {
         let own = node.runtime.layer_size(&self.facts.id).await;
-        let image = ports::runtime::Runtime::find_image(&node.runtime, &self.facts.image_id).await;
+        let image =
+            interfaces::runtime::Runtime::find_image(&node.runtime, &self.facts.image_id).await;
         let image = image.ok().flatten().map_or(0, |image| image.size_bytes);
         (shown["SizeRw"], shown["SizeRootFs"]) = (json!(own), json!(own + image));
     }
