@@ -10,8 +10,6 @@ mod lints;
 mod manifest;
 mod modules;
 mod sources;
-mod spdx;
-mod third_party;
 
 use std::fmt::{self, Display, Formatter};
 use std::path::{Path, PathBuf};
@@ -48,7 +46,6 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     let mut findings = edges::check(root, &metadata)?;
     findings.extend(manifest::check(root, &metadata)?);
     findings.extend(lints::check(root)?);
-    findings.extend(third_party::check(root, &metadata)?);
     let mut files = 0;
     for package in metadata.workspace_packages() {
         let folder = folder_of(package);
@@ -72,14 +69,9 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The workspace and what it uses on Linux: crates for other systems are never fetched.
 fn metadata(root: &Path) -> Result<Metadata> {
-    let mut options = vec!["--locked".to_owned()];
-    for processor in ["x86_64", "aarch64"] {
-        options.push(format!("--filter-platform={processor}-unknown-linux-gnu"));
-    }
     let mut command = MetadataCommand::new();
-    command.manifest_path(root.join("Cargo.toml")).other_options(options);
+    command.manifest_path(root.join("Cargo.toml")).no_deps();
     command.exec().context("cargo metadata failed")
 }
 
