@@ -6,6 +6,7 @@
 mod config;
 mod daemon;
 mod instance;
+mod log_filter;
 mod metrics;
 
 use std::process::ExitCode;
