@@ -94,7 +94,7 @@ impl Server {
     pub fn answer_managers(&self) {
         let (calls, forwarded) = (self.downgrade(), self.downgrade());
         let places = Arc::new(Semaphore::new(CALLS_MAX));
-        self.node().answer_managers(
+        self.node().membership.answer_managers(
             Box::new(move |stream| {
                 let (server, place) = (calls.upgrade(), Arc::clone(&places).try_acquire_owned());
                 let span = tracing::info_span!("connection", via = Via::Manager.name());

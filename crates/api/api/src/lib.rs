@@ -13,10 +13,8 @@ mod first_release;
 mod listener;
 mod router;
 mod routes;
-mod sampler;
 mod server;
 
 pub use connections::Port;
 pub use listener::{KeptSocket, bind, keep};
-pub use sampler::Sampler;
 pub use server::Server;

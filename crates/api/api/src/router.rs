@@ -10,8 +10,7 @@ use docker_api::{Answer, ApiRequest, Body, parameter};
 use futures::future::BoxFuture;
 use http::{Method, Request};
 use manager::Turn;
-use membership::Node;
-use standalone::Keeper;
+use node::Node;
 use types::Right;
 
 use crate::server::Server;
@@ -55,17 +54,6 @@ where
             Box::pin(self(Arc::clone(server.node()), request))
         };
         (Some(Box::new(handler)), None)
-    }
-}
-
-impl<F, R> IntoHandlers<Keeper> for F
-where
-    F: Fn(Keeper, ApiRequest) -> R + Send + Sync + 'static,
-    R: Future<Output = Answer> + Send + 'static,
-{
-    fn into_handlers(self) -> Handlers {
-        let handler = move |server: Server, request| self(server.keeper().clone(), request);
-        IntoHandlers::<Server>::into_handlers(handler)
     }
 }
 

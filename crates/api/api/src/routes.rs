@@ -8,16 +8,16 @@ pub(crate) mod cluster;
 pub(crate) mod node;
 pub(crate) mod survey;
 
+use cluster::{check, containers as remote, data_files, explain, logs, nodes, services, settings};
+use cluster::{networks as shared, overview, restore, tasks};
 use http::Method;
+use node::builds;
+use node::containers::{attach, commands, inspect, list, logs as output};
+use node::{events, images, inside, layers, membership, networks, space, system, volumes};
 use types::Right::{Admin, Deploy, Open, View};
 
 use crate::router::At::{Both, Container, Here, Leader, Node, Read, Write};
 use crate::router::Table;
-use cluster::{check, containers as remote, data_files, explain, logs, nodes, services, settings};
-use cluster::{networks as shared, overview, restore, tasks};
-use node::builds;
-use node::containers::{attach, commands, inspect, list, logs as output};
-use node::{events, images, inside, layers, membership, networks, space, system, volumes};
 
 pub(crate) use node::exec;
 pub(crate) use node::networks::for_services;

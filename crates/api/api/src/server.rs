@@ -16,15 +16,14 @@ use docker_api::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use manager::{ClusterApi, not_leader};
-use membership::{Node, Standing};
-use standalone::Keeper;
+use membership::Standing;
+use node::Node;
 use tracing::Instrument as _;
 use types::{Caller, ErrorCode, Fault, NodeId, Right};
 
 use crate::router::{At, Found, Table};
 use crate::routes::node::builds::Builds;
 use crate::routes::{exec, for_services, table};
-use crate::sampler::Sampler;
 use crate::{caller, cluster, first_release};
 
 /// Header of an answer to another node: the object of the request, for that node's log.
@@ -35,13 +34,12 @@ const OBJECT: HeaderName = HeaderName::from_static("shoal-object");
 pub struct Server(Arc<Shared>);
 
 struct Shared {
-    keeper: Keeper,
+    node: Arc<Node>,
     builds: Builds,
     table: Table,
     /// Managers may enter containers of this node.
     remote_exec: bool,
     numbers: Mutex<IdSource>,
-    sampler: Arc<Sampler>,
 }
 
 /// Node from which a request came to this one.
@@ -57,35 +55,23 @@ enum From {
 
 impl Server {
     #[must_use]
-    pub fn new(keeper: Keeper, builder: builder::Builder, remote_exec: bool) -> Self {
-        let numbers = Mutex::new(keeper.node().id_source());
-        let sampler = Arc::new(Sampler::open(Arc::clone(keeper.node())));
+    pub fn new(node: Arc<Node>, builder: builder::Builder, remote_exec: bool) -> Self {
+        let numbers = Mutex::new(node.ids.fork());
         Self(Arc::new(Shared {
-            keeper,
+            node,
             builds: Builds::new(builder),
             table: table(),
             remote_exec,
             numbers,
-            sampler,
         }))
     }
 
     pub(crate) fn node(&self) -> &Arc<Node> {
-        self.0.keeper.node()
-    }
-
-    pub(crate) fn keeper(&self) -> &Keeper {
-        &self.0.keeper
+        &self.0.node
     }
 
     pub(crate) fn builds(&self) -> &Builds {
         &self.0.builds
-    }
-
-    /// The usage of this node's tasks; the daemon keeps it going.
-    #[must_use]
-    pub fn sampler(&self) -> Arc<Sampler> {
-        Arc::clone(&self.0.sampler)
     }
 
     pub(crate) fn downgrade(&self) -> WeakServer {
@@ -308,7 +294,7 @@ impl WeakServer {
 
 /// The managers, when `node` is one of them.
 pub(crate) async fn cluster_of(node: &Node) -> Result<ClusterApi, Fault> {
-    match node.standing().await {
+    match node.status.standing().await {
         Standing::Manager(cluster) => Ok(*cluster),
         other => Err(other.fault()),
     }

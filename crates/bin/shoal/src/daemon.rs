@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use cli::{DaemonArgs, LogFormat};
-use membership::{Node, SwarmDir};
+use interfaces::SharedIds;
+use membership::SwarmDir;
+use node::Node;
 use node_network::NodeNetwork;
 use runtime::ContainerRuntime;
 use tokio::signal::unix::{SignalKind, signal};
@@ -68,16 +70,11 @@ async fn run(mut config: Config, kept: api::KeptSocket) -> Result<()> {
     let listener = api::bind(&socket_path, kept)?;
     let is_kept = api::keep(&listener);
     let (remote_exec, builds) = (config.remote_exec, config.builds);
-    let node = Node::new(of_node(config, &instance), id_source()?, containers, network);
-    let node = Arc::new(node);
-    let (stop_keeping, keeping) = node.keep_networks();
-    let keeper =
-        standalone::Keeper::open(Arc::clone(&node)).await.context("standalone containers")?;
-    let builder = builder::Builder::new(keeper.clone(), Arc::clone(&cache), builds);
-    let server = api::Server::new(keeper.clone(), builder, remote_exec);
+    let ids = SharedIds::new(id_source()?);
+    let (node, tasks) = Node::start(of_node(config, &instance), ids, containers, network).await?;
+    let builder = builder::Builder::new(node.build_host(), Arc::clone(&cache), builds);
+    let server = api::Server::new(Arc::clone(&node), builder, remote_exec);
     server.answer_managers();
-    let describing = tokio::spawn(Arc::clone(&node).keep_described());
-    let (sampler, sampling) = (server.sampler(), tokio::spawn(server.sampler().run()));
     let measuring =
         metrics.map(|server| tokio::spawn(crate::metrics::serve(Arc::clone(&node), server)));
     let serving = tokio::spawn(server.clone().serve(listener));
@@ -85,27 +82,20 @@ async fn run(mut config: Config, kept: api::KeptSocket) -> Result<()> {
     // The socket answers while the membership starts: it may have to wait for other managers.
     let resuming = tokio::spawn({
         let node = Arc::clone(&node);
-        async move { node.resume().await }
+        async move { node.membership.resume().await }
     });
     until_told_to_stop().await?;
     tracing::info!("daemon stops; containers go on");
     resuming.abort();
-    describing.abort();
-    sampling.abort();
-    sampler.save().await;
     measuring.inspect(|task| task.abort());
-    keeper.close().await;
-    node.sync_volumes_before_stop().await;
-    node.stop().await;
-    stop_keeping.send_replace(true);
-    let _ = keeping.await;
+    tasks.stop(&node).await;
     serving.abort();
     if let Some(serving) = serving_port {
         serving.abort();
     }
     caching.abort();
     cache.tidy().await;
-    node.release_all().await;
+    node.membership.release_all().await;
     if !is_kept {
         let _ = std::fs::remove_file(&socket_path);
     }
@@ -137,8 +127,8 @@ fn of_network(config: &Config, instance: &Instance) -> node_network::Options {
     }
 }
 
-fn of_node(config: Config, instance: &Instance) -> membership::Options {
-    membership::Options {
+fn of_node(config: Config, instance: &Instance) -> node::NodeOptions {
+    node::NodeOptions {
         id: instance.id.clone(),
         data_dir: config.data_dir,
         hostname: config.hostname,

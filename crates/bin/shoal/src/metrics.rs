@@ -10,11 +10,14 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
 use interfaces::Histogram;
-use membership::{ClusterApi, Node, Standing};
+use interfaces::membership::MembershipView as _;
+use manager::ClusterApi;
+use membership::Standing;
 use metrics::{
     BuildFacts, EncryptionFacts, Facts, Latency, ManagerFacts, MemberFacts, PeerFacts, Server,
     TunnelFacts, Unavailable,
 };
+use node::Node;
 use types::DataKind;
 
 use crate::config::Config;
@@ -41,15 +44,15 @@ pub(crate) async fn serve(node: Arc<Node>, server: Server) {
 }
 
 async fn facts(node: &Node) -> Result<Facts, Unavailable> {
-    let member = node.facts_now().and_then(|facts| {
+    let member = node.status.info_now().and_then(|facts| {
         Some(MemberFacts {
             cluster: facts.cluster?,
             node: facts.node?,
             manager: facts.manager,
-            image_bytes: node.image_traffic(),
+            image_bytes: node.image_sharing.image_traffic(),
         })
     });
-    let manager = match node.standing_now() {
+    let manager = match node.status.standing_now() {
         Standing::Manager(cluster) => Some(of_manager(*cluster).await?),
         Standing::None
         | Standing::Worker
@@ -63,7 +66,7 @@ async fn facts(node: &Node) -> Result<Facts, Unavailable> {
 
 /// `None`: the data path is busy, and nothing is known of it just now.
 async fn encryption(node: &Node) -> Option<EncryptionFacts> {
-    let status = node.network().path().encryption_status();
+    let status = node.network.path().encryption_status();
     match tokio::time::timeout(ENCRYPTION_LIMIT, status).await {
         Ok(Ok(status)) => Some(of_encryption(status)),
         Ok(Err(error)) => {

@@ -7,8 +7,10 @@
 pub mod changes;
 pub mod clock;
 mod erased;
+mod ids;
 pub mod latencies;
 pub mod link;
+pub mod membership;
 pub mod network;
 pub mod peers;
 pub mod runtime;
@@ -18,6 +20,7 @@ pub mod volumes;
 pub use changes::{Batch, ChangeLog, Cursor, EntryEvents};
 pub use clock::Clock;
 pub use erased::{AnyClock, AnyStore};
+pub use ids::SharedIds;
 pub use latencies::{Histogram, Latencies};
 pub use link::{Link, LinkError, SessionDialer};
 pub use network::{ContainerNetwork, ContainerSetup, Drain, HostPort, Network};

@@ -92,7 +92,7 @@ impl Keeper {
         let mut turn = self.turn(container).await?;
         let deadline = turn.order_stop(options.order(&container.settings()));
         self.next_run(container, turn, deadline).await?;
-        self.events().standalone(container, "restart", &[]);
+        self.emit(container, "restart", &[]);
         Ok(())
     }
 
@@ -228,8 +228,8 @@ impl Keeper {
         if self.is_paused(container) {
             return Err(conflict(format!("container {id} is already paused")));
         }
-        self.node().runtime.pause(&container.id).await.map_err(fault::of_runtime)?;
-        self.events().standalone(container, "pause", &[]);
+        self.runtime().pause(&container.id).await.map_err(fault::of_runtime)?;
+        self.emit(container, "pause", &[]);
         Ok(())
     }
 
@@ -238,8 +238,8 @@ impl Keeper {
         if !self.is_paused(container) {
             return Err(failed(format!("Container {id} is not paused")));
         }
-        self.node().runtime.unpause(&container.id).await.map_err(fault::of_runtime)?;
-        self.events().standalone(container, "unpause", &[]);
+        self.runtime().unpause(&container.id).await.map_err(fault::of_runtime)?;
+        self.emit(container, "unpause", &[]);
         Ok(())
     }
 
@@ -274,7 +274,7 @@ impl Keeper {
         let mut turn = self.turn(container).await?;
         let (client, streams) = oneshot::channel();
         if container.snapshot().running {
-            match self.node().runtime.attach(&container.id, wanted).await {
+            match self.runtime().attach(&container.id, wanted).await {
                 Ok(attached) => drop(client.send(attached)),
                 Err(_) if !self.has_process(&container.id) => {}
                 Err(error) => return Err(fault::of_runtime(error)),
@@ -303,12 +303,12 @@ impl Keeper {
         let settings = Settings { name: name.clone(), ..container.draft() };
         let changed = self.change_network(container, settings).await;
         let renamed = match &changed {
-            Ok(()) => self.node().runtime.rename(&container.id, &name).await,
+            Ok(()) => self.runtime().rename(&container.id, &name).await,
             Err(_) => Ok(()),
         };
         locked(&self.0.names).remove(if changed.is_ok() { &old.name } else { &name });
         changed.and(renamed.map_err(fault::of_runtime))?;
-        self.events().standalone(container, "rename", &[("oldName", &format!("/{}", old.name))]);
+        self.emit(container, "rename", &[("oldName", &format!("/{}", old.name))]);
         Ok(())
     }
 
@@ -318,7 +318,7 @@ impl Keeper {
         container: &Standalone,
         mut change: HostConfig,
     ) -> Result<Vec<String>, Fault> {
-        let (runtime, _turn) = (&self.node().runtime, self.turn(container).await?);
+        let (runtime, _turn) = (self.runtime(), self.turn(container).await?);
         let warnings = resources::check_update(&mut change, &runtime.host_features())?;
         let step = format!("Cannot update container {}", container_id_of(&container.id));
         let mut settings = container.draft();
@@ -344,7 +344,7 @@ impl Keeper {
             }
             return Err(during(&step)(fault));
         }
-        self.events().standalone(container, "update", &[]);
+        self.emit(container, "update", &[]);
         Ok(warnings)
     }
 }

@@ -24,16 +24,16 @@ impl Keeper {
         name: &str,
         mut request: CreateRequest,
     ) -> Result<(String, Vec<String>), Fault> {
-        let mut warnings = request::check(&mut request, &self.node().runtime.host_features())?;
-        let id = self.node().id_source().mint().to_string();
+        let mut warnings = request::check(&mut request, &self.runtime().host_features())?;
+        let id = self.0.ids.mint().to_string();
         let mut settings = self.resolve(&id, request).await?;
         let network = self.network_config(&id, &settings)?;
         for endpoint in &network.endpoints {
             let step = format!("invalid config for network {}", endpoint.network);
-            self.node().check_endpoint(endpoint).await.map_err(fault::during(&step))?;
+            self.networks().check_endpoint(endpoint).await.map_err(fault::during(&step))?;
         }
         if !network.ports.is_empty() {
-            warnings.extend(self.node().firewall_warnings(&network.ports).await);
+            warnings.extend(self.networks().firewall_warnings(&network.ports).await);
         }
         settings.name = match name {
             "" => self.reserve_random_name(&id)?,
@@ -45,7 +45,7 @@ impl Keeper {
             return Err(fault);
         }
         let container = self.insert(&id, settings);
-        self.events().standalone(&container, "create", &[]);
+        self.emit(&container, "create", &[]);
         self.spawn_loop(container);
         Ok((container_id_of(&id), warnings))
     }
@@ -55,12 +55,12 @@ impl Keeper {
         let image = self.image(&config.image).await?;
         request::merge_config(&mut config, request::image_config(&image)?)?;
         for mode in [&mut host.network_mode, &mut host.pid_mode, &mut host.ipc_mode] {
-            if let Some(Ok(other)) = container_in(mode).map(|name| find(self.node(), name)) {
+            if let Some(Ok(other)) = container_in(mode).map(|name| find(self.runtime(), name)) {
                 *mode = format!("container:{}", container_id_of(&other.id));
             }
         }
         for name in [&host.pid_mode, &host.ipc_mode].into_iter().filter_map(|m| container_in(m)) {
-            find(self.node(), name).map_err(|fault| invalid(fault.message))?;
+            find(self.runtime(), name).map_err(|fault| invalid(fault.message))?;
         }
         let mounts = mounts::resolve(&config, &host, self.mounts_from(&host.volumes_from)?)?;
         host.mounts.iter().try_for_each(check_bind_source)?;
@@ -78,7 +78,7 @@ impl Keeper {
     }
 
     async fn image(&self, reference: &str) -> Result<ImageRecord, Fault> {
-        let found = self.node().runtime.find_image(reference).await.map_err(fault::of_runtime)?;
+        let found = self.runtime().find_image(reference).await.map_err(fault::of_runtime)?;
         found.ok_or_else(|| {
             let name = ImageName::parse(reference).map(|name| name.to_string());
             let name = name.as_deref().map_or(reference, familiar);
@@ -91,7 +91,7 @@ impl Keeper {
         let mut all = Vec::new();
         for source in sources {
             let (name, read_only) = mounts::parse_volumes_from(source)?;
-            let other = find(self.node(), name).map_err(|fault| invalid(fault.message))?;
+            let other = find(self.runtime(), name).map_err(|fault| invalid(fault.message))?;
             let other = self.get(&other.id).ok_or_else(|| {
                 Fault::invalid("VolumesFrom", format!("{name} is a task: name its volumes with -v"))
             })?;
@@ -138,7 +138,7 @@ impl Keeper {
     /// A network that is not there yet keeps the text: only a start needs it.
     async fn network_name(&self, text: &str) -> String {
         let text = if text == "default" { "bridge" } else { text };
-        let found = self.node().resolve_network(text).await;
+        let found = self.networks().resolve_network(text).await;
         found.map_or_else(|_| text.to_owned(), |(_, name)| name)
     }
 
@@ -153,7 +153,7 @@ impl Keeper {
             return Ok(());
         }
         for (name, alias) in links.iter().map(|link| endpoints::parse_link(link)) {
-            let other = find(self.node(), name)
+            let other = find(self.runtime(), name)
                 .map_err(|why| invalid(format!("could not get container for {name}: {why}")))?;
             settings.links.push(Link { container: other.id, alias: alias.to_owned() });
         }
@@ -161,7 +161,7 @@ impl Keeper {
     }
 
     async fn make(&self, id: &str, settings: &mut Settings) -> Result<(), Fault> {
-        let runtime = &self.node().runtime;
+        let runtime = self.runtime();
         for point in settings.mounts.iter_mut().filter(|one| one.mount.kind == MountKind::Volume) {
             let options = point.mount.volume.clone().unwrap_or_default();
             let mut volume = Volume::default();
@@ -178,7 +178,7 @@ impl Keeper {
     pub(crate) fn reserve_name(&self, text: &str, id: &str) -> Result<String, Fault> {
         let name = request::parse_name(text)?;
         // The name of a task's container ends with its id.
-        let task = name.rsplit_once('.').and_then(|(_, id)| self.node().runtime.facts(id));
+        let task = name.rsplit_once('.').and_then(|(_, id)| self.runtime().facts(id));
         let task = task.filter(|facts| facts.name == name).map(|facts| facts.id);
         let mut names = locked(&self.0.names);
         if let Some(other) = names.get(name).or(task.as_ref()) {
@@ -193,7 +193,7 @@ impl Keeper {
     }
 
     fn reserve_random_name(&self, id: &str) -> Result<String, Fault> {
-        let mut random = self.node().id_source();
+        let mut random = self.0.ids.fork();
         let mut names = (0..NAME_TRIES).map(|_| types::random_name(random.below(u64::MAX)));
         let free = names.find_map(|name| self.reserve_name(&name, id).ok());
         free.map_or_else(|| self.reserve_name(id, id), Ok)

@@ -26,7 +26,7 @@ impl Keeper {
     /// `true` if a container that this one needs is on its way, and not ready yet.
     pub(crate) fn is_blocked(&self, container: &Standalone) -> bool {
         self.dependencies(container).iter().any(|(other, condition)| {
-            let state = self.node().runtime.facts(&other.id).map(|facts| facts.state);
+            let state = self.runtime().facts(&other.id).map(|facts| facts.state);
             let is_ready = match (state, condition) {
                 (Some(ContainerState::Running { .. }), Condition::Started) => true,
                 (Some(ContainerState::Running { health, .. }), Condition::Healthy) => {
@@ -60,7 +60,7 @@ impl Keeper {
 
     fn dependencies(&self, container: &Standalone) -> Vec<(Arc<Standalone>, Condition)> {
         let settings = container.settings();
-        let named = named_by(&settings).filter_map(|name| find(self.node(), name).ok());
+        let named = named_by(&settings).filter_map(|name| find(self.runtime(), name).ok());
         let named = named.filter_map(|facts| self.get(&facts.id));
         let mut all: Vec<_> = named.map(|other| (other, Condition::Started)).collect();
         let labels = &settings.config.labels;

@@ -9,7 +9,6 @@ mod commands;
 mod container;
 mod create;
 mod dependencies;
-mod events;
 mod fault;
 mod networks;
 mod reconcile;
@@ -21,13 +20,15 @@ mod spec;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use membership::Node;
+use events::{Attributes, Events};
+use interfaces::SharedIds;
+use node_network::NetworkAttacher;
+use runtime::ContainerRuntime;
 use tokio::task::JoinSet;
 use types::Fault;
 
 pub use commands::{StopOptions, WaitCondition};
 pub use container::{Snapshot, Standalone, Status};
-pub use events::Events;
 pub use fault::{during, not_running};
 pub use lifecycle::keep::Goal;
 pub use settings::{Link, MountPoint, Settings};
@@ -37,8 +38,10 @@ pub use settings::{Link, MountPoint, Settings};
 pub struct Keeper(Arc<Shared>);
 
 struct Shared {
-    node: Arc<Node>,
+    runtime: ContainerRuntime,
+    networks: Arc<NetworkAttacher>,
     events: Events,
+    ids: SharedIds,
     containers: Mutex<BTreeMap<String, Arc<Standalone>>>,
     /// Ids by name, also of containers that are being made.
     names: Mutex<BTreeMap<String, String>>,
@@ -50,21 +53,28 @@ impl Keeper {
     ///
     /// # Errors
     /// The settings of the containers cannot be listed.
-    pub async fn open(node: Arc<Node>) -> Result<Self, Fault> {
-        let events = Events::default();
-        node.runtime.on_event({
-            let events = events.clone();
-            move |event| events.of_runtime(event)
-        });
-        let stored = node.runtime.standalone_settings().await.map_err(fault::of_runtime)?;
-        let attached = node.standalone_attachments();
-        let (containers, names, loops) = Default::default();
-        let keeper = Self(Arc::new(Shared { node, events, containers, names, loops }));
+    pub async fn open(
+        runtime: ContainerRuntime,
+        networks: Arc<NetworkAttacher>,
+        events: Events,
+        ids: SharedIds,
+    ) -> Result<Self, Fault> {
+        let stored = runtime.standalone_settings().await.map_err(fault::of_runtime)?;
+        let attached = networks.standalone_attachments();
+        let keeper = Self(Arc::new(Shared {
+            runtime,
+            networks,
+            events,
+            ids,
+            containers: Mutex::default(),
+            names: Mutex::default(),
+            loops: Mutex::default(),
+        }));
         for (id, bytes) in stored {
             keeper.adopt(&id, &bytes, attached.contains(&id)).await;
         }
-        for id in attached.iter().filter(|id| keeper.node().runtime.facts(id).is_none()) {
-            if let Err(fault) = keeper.node().detach_standalone(id).await {
+        for id in attached.iter().filter(|id| keeper.runtime().facts(id).is_none()) {
+            if let Err(fault) = keeper.networks().detach_standalone(id).await {
                 tracing::warn!(container.id = id, %fault, "network of a removed container stays");
             }
         }
@@ -76,7 +86,7 @@ impl Keeper {
     }
 
     async fn adopt(&self, id: &str, bytes: &[u8], attached: bool) {
-        let runtime = &self.node().runtime;
+        let runtime = self.runtime();
         let Some(facts) = runtime.facts(id) else { return };
         let settings = serde_json::from_slice(bytes).unwrap_or_else(|error| {
             tracing::error!(container.name = facts.name, %error, "settings are damaged");
@@ -99,14 +109,31 @@ impl Keeper {
         loops.shutdown().await;
     }
 
-    #[must_use]
-    pub fn node(&self) -> &Arc<Node> {
-        &self.0.node
+    fn runtime(&self) -> &ContainerRuntime {
+        &self.0.runtime
     }
 
-    #[must_use]
-    pub fn events(&self) -> &Events {
+    fn networks(&self) -> &NetworkAttacher {
+        &self.0.networks
+    }
+
+    fn events(&self) -> &Events {
         &self.0.events
+    }
+
+    fn now(&self) -> base::Timestamp {
+        interfaces::Clock::now(&clock::SystemClock)
+    }
+
+    fn emit(&self, container: &Standalone, action: &str, more: Attributes<'_>) {
+        let settings = container.settings();
+        let own = [("image", settings.config.image.as_str()), ("name", &settings.name)];
+        self.events().labelled(
+            &container.id,
+            action,
+            &settings.config.labels,
+            &[&own, more].concat(),
+        );
     }
 
     /// By the runtime's id. `None` for a task's container.
@@ -137,13 +164,13 @@ impl Keeper {
 ///
 /// # Errors
 /// There is none, or several ids begin so.
-pub fn find(node: &Node, text: &str) -> Result<runtime::ContainerFacts, Fault> {
+pub fn find(runtime: &ContainerRuntime, text: &str) -> Result<runtime::ContainerFacts, Fault> {
     let name = text.trim_start_matches('/');
     let id = types::task_of_container(text).map_or_else(|| name.to_owned(), |id| id.to_string());
-    if let Some(found) = node.runtime.facts(&id) {
+    if let Some(found) = runtime.facts(&id) {
         return Ok(found);
     }
-    let mut all = node.runtime.containers();
+    let mut all = runtime.containers();
     if let Some(at) = all.iter().position(|one| one.name == name) {
         return Ok(all.swap_remove(at));
     }

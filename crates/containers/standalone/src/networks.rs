@@ -21,7 +21,7 @@ impl Keeper {
         mut endpoint: EndpointSettings,
     ) -> Result<(), Fault> {
         let _turn = self.turn(container).await?;
-        let (_, network) = self.node().resolve_network(network).await?;
+        let (_, network) = self.networks().resolve_network(network).await?;
         let mut settings = container.draft();
         if settings.endpoints.iter().any(|(name, _)| *name == network) {
             if container.snapshot().running {
@@ -31,7 +31,7 @@ impl Keeper {
             }
             settings.endpoints.retain(|(name, _)| *name != network);
         }
-        self.node().check_endpoint(&endpoints::parse(&network, &endpoint)?).await?;
+        self.networks().check_endpoint(&endpoints::parse(&network, &endpoint)?).await?;
         endpoint.network_id.clear();
         settings.endpoints.push((network.clone(), endpoint));
         endpoints::check_combination(&settings)?;
@@ -52,7 +52,7 @@ impl Keeper {
         };
         let network = match settings.endpoints.iter().find(is_meant) {
             Some((name, _)) => name.clone(),
-            None => self.node().resolve_network(network).await?.1,
+            None => self.networks().resolve_network(network).await?.1,
         };
         let Some(at) = settings.endpoints.iter().position(|(name, _)| *name == network) else {
             let id = container_id_of(&container.id);
@@ -120,7 +120,7 @@ impl Keeper {
         settings: &mut Settings,
     ) -> Result<(), Fault> {
         let hosts = self.attach_network(container, settings).await?.hosts;
-        self.node().runtime.set_hosts(&container.id, &hosts).await.map_err(fault::of_runtime)
+        self.runtime().set_hosts(&container.id, &hosts).await.map_err(fault::of_runtime)
     }
 
     /// Makes or changes the namespace, and notes the ids of its networks in `settings`.
@@ -130,7 +130,7 @@ impl Keeper {
         settings: &mut Settings,
     ) -> Result<ContainerSetup, Fault> {
         let wanted = self.network_config(&container.id, settings)?;
-        let setup = self.node().attach_standalone(&wanted).await?;
+        let setup = self.networks().attach_standalone(&wanted).await?;
         container.publish(|now| now.attached = true);
         let all = self.endpoint_facts(container);
         for (name, endpoint) in &mut settings.endpoints {
@@ -145,7 +145,7 @@ impl Keeper {
         if !container.snapshot().attached {
             return;
         }
-        if let Err(fault) = self.node().detach_standalone(&container.id).await {
+        if let Err(fault) = self.networks().detach_standalone(&container.id).await {
             tracing::warn!(container.id = container.id, %fault, "network not released");
         }
         container.publish(|now| now.attached = false);
@@ -165,7 +165,7 @@ impl Keeper {
             }
             // A link may name a container by its id, or one that is not there yet.
             for (name, _) in &mut endpoint.links {
-                if let Ok(other) = crate::find(self.node(), name) {
+                if let Ok(other) = crate::find(self.runtime(), name) {
                     *name = other.name;
                 }
             }
@@ -187,7 +187,10 @@ impl Keeper {
     }
 
     fn endpoint_facts(&self, container: &Standalone) -> Vec<EndpointFacts> {
-        self.node().network_facts(&container.id).map(|facts| facts.endpoints).unwrap_or_default()
+        self.networks()
+            .network_facts(&container.id)
+            .map(|facts| facts.endpoints)
+            .unwrap_or_default()
     }
 
     pub(crate) fn emit_endpoints(&self, container: &Standalone, action: &str) {
@@ -198,7 +201,7 @@ impl Keeper {
 
     fn emit_endpoint(&self, container: &Standalone, action: &str, facts: &EndpointFacts) {
         let network = facts.network.to_string();
-        let driver = match self.node().network().find(&network) {
+        let driver = match self.networks().network().find(&network) {
             Ok(KnownNetwork::Own(own)) => own.spec.driver.name(),
             Ok(KnownNetwork::Cluster(part)) => part.driver.name(),
             // The node forgets an overlay with its last container there.

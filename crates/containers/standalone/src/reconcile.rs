@@ -39,7 +39,7 @@ impl Keeper {
             tokio::select! {
                 biased;
                 () = container.wake.notified() => {}
-                Ok(_) = self.node().runtime.wait(&container.id), if now.running => {}
+                Ok(_) = self.runtime().wait(&container.id), if now.running => {}
                 () = timer => {}
             }
         }
@@ -53,7 +53,7 @@ impl Keeper {
                 container.settings().record.goal == Goal::Running && !container.snapshot().running;
             // A start by hand waits for nobody.
             let is_blocked = may_start && turn.starters.is_empty() && self.is_blocked(container);
-            let since = turn.blocked_since.unwrap_or_else(|| self.node().now());
+            let since = turn.blocked_since.unwrap_or_else(|| self.now());
             turn.blocked_since = is_blocked.then_some(since);
             match self.decide(container, &turn) {
                 KeepStep::Wait if self.has_process(&container.id) => {
@@ -101,8 +101,8 @@ impl Keeper {
     fn decide(&self, container: &Standalone, turn: &Pending) -> KeepStep {
         let now = container.snapshot();
         let around = Surroundings {
-            now: self.node().now(),
-            boot: self.node().runtime.boot_id(),
+            now: self.now(),
+            boot: self.runtime().boot_id(),
             halted: now.halted,
             blocked_since: turn.blocked_since,
         };
@@ -111,12 +111,12 @@ impl Keeper {
     }
 
     fn observe(&self, id: &str) -> RunObservation {
-        let Some(facts) = self.node().runtime.facts(id) else { return RunObservation::NotBegun };
+        let Some(facts) = self.runtime().facts(id) else { return RunObservation::NotBegun };
         let (code, oom, at) = match facts.state {
             ContainerState::Created => return RunObservation::NotBegun,
             ContainerState::Running { .. } => return RunObservation::Running(facts.run),
             ContainerState::Exited(exit) => (exit.code, exit.oom, exit.at),
-            ContainerState::Lost => (LOST_CODE, false, self.node().now()),
+            ContainerState::Lost => (LOST_CODE, false, self.now()),
         };
         // The start time of a lost run may have gone with the machine.
         let started = facts.started_at.or((code == LOST_CODE).then_some(at));
@@ -130,7 +130,7 @@ impl Keeper {
 
     /// Sends the signal that is due. Returns the time for the next one.
     async fn perform_stop(&self, container: &Standalone, turn: &mut Pending) -> Instant {
-        let (runtime, id) = (&self.node().runtime, &container.id);
+        let (runtime, id) = (self.runtime(), &container.id);
         let order =
             turn.stop.get_or_insert_with(|| StopOptions::default().order(&container.settings()));
         let was_paused = self.is_paused(container);
@@ -152,7 +152,7 @@ impl Keeper {
             tracing::warn!(container.id = id, %fault, "container not stopped yet");
         }
         if was_paused && order.is_orderly {
-            self.events().standalone(container, "unpause", &[]);
+            self.emit(container, "unpause", &[]);
         }
         if is_over { Instant::now() + RETRY_PERIOD } else { order.kill_at }
     }
@@ -162,30 +162,30 @@ impl Keeper {
         container: &Standalone,
         signal: i32,
     ) -> Result<(), Fault> {
-        self.node().runtime.signal(&container.id, signal).await.map_err(fault::of_runtime)?;
-        self.events().standalone(container, "kill", &[("signal", &signal.to_string())]);
+        self.runtime().signal(&container.id, signal).await.map_err(fault::of_runtime)?;
+        self.emit(container, "kill", &[("signal", &signal.to_string())]);
         Ok(())
     }
 
     pub(crate) fn is_paused(&self, container: &Standalone) -> bool {
-        self.node().runtime.facts(&container.id).is_some_and(|facts| facts.paused)
+        self.runtime().facts(&container.id).is_some_and(|facts| facts.paused)
     }
 
     async fn perform_removal(&self, container: &Standalone) -> Result<(), Fault> {
         let settings = container.settings();
         self.release_network(container).await;
-        self.node().runtime.remove(&container.id).await.map_err(fault::of_runtime)?;
+        self.runtime().remove(&container.id).await.map_err(fault::of_runtime)?;
         if settings.host.auto_remove || settings.record.goal == Goal::RemovedWithVolumes {
             self.remove_anonymous_volumes(&settings).await;
         }
         locked(&self.0.containers).remove(&container.id);
         locked(&self.0.names).remove(&settings.name);
-        self.events().standalone(container, "destroy", &[]);
+        self.emit(container, "destroy", &[]);
         Ok(())
     }
 
     pub(crate) async fn remove_anonymous_volumes(&self, settings: &Settings) {
-        let runtime = &self.node().runtime;
+        let runtime = self.runtime();
         for point in settings.volumes().filter(|point| point.anonymous) {
             let volume = &point.mount.source;
             if !volume.is_empty()
@@ -203,7 +203,7 @@ impl Keeper {
         container: &Standalone,
         mut settings: Settings,
     ) -> Result<(), Fault> {
-        let runtime = &self.node().runtime;
+        let runtime = self.runtime();
         runtime.boot_id().clone_into(&mut settings.record.boot);
         let saved = runtime.save_settings(&container.id, settings.to_bytes()).await;
         saved.map_err(fault::of_runtime)?;
@@ -220,7 +220,7 @@ impl Keeper {
     }
 
     pub(crate) async fn try_save(&self, container: &Standalone, settings: &Settings) {
-        let saved = self.node().runtime.save_settings(&container.id, settings.to_bytes()).await;
+        let saved = self.runtime().save_settings(&container.id, settings.to_bytes()).await;
         if let Err(error) = saved {
             tracing::warn!(container.id = container.id, %error, "settings not stored");
         }

@@ -24,7 +24,7 @@ impl Keeper {
         let result = self.begin_run(container, wishes).await.map(|streams| {
             self.emit_mounts(container, "mount");
             self.emit_endpoints(container, "connect");
-            self.events().standalone(container, "start", &[]);
+            self.emit(container, "start", &[]);
             for (client, streams) in clients.into_iter().zip(streams) {
                 let _ = client.send(streams);
             }
@@ -45,7 +45,7 @@ impl Keeper {
         container: &Standalone,
         clients: Vec<Attach>,
     ) -> Result<Vec<(Reader, Writer)>, Fault> {
-        let (runtime, mut settings) = (&self.node().runtime, container.draft());
+        let (runtime, mut settings) = (self.runtime(), container.draft());
         let mut config = spec::runtime_config(&container.id, &settings)?;
         self.join_namespaces(&mut settings, &mut config)?;
         if config.network_of.is_none() {
@@ -71,7 +71,7 @@ impl Keeper {
     ) -> Result<(), Fault> {
         let spec = &mut config.container.spec;
         if let Some(name) = settings.network_of() {
-            let other = find(self.node(), name);
+            let other = find(self.runtime(), name);
             let other = other
                 .map_err(|why| failed(format!("joining network namespace of container: {why}")))?;
             let kept = self.get(&other.id).map(|other| other.snapshot());
@@ -92,7 +92,7 @@ impl Keeper {
         for (kind, mode) in [("PID", &mut spec.host.pid_mode), ("IPC", &mut spec.host.ipc_mode)] {
             let Some(name) = container_in(mode) else { continue };
             let step = format!("failed to join {kind} namespace");
-            let other = find(self.node(), name).map_err(during(&step))?.id;
+            let other = find(self.runtime(), name).map_err(during(&step))?.id;
             if !self.has_process(&other) {
                 return Err(failed(format!("{step}: {}", fault::not_running(&other))));
             }
@@ -113,7 +113,7 @@ impl Keeper {
 
     fn check_links(&self, settings: &Settings) -> Result<(), Fault> {
         for link in settings.links.iter().filter(|link| !self.has_process(&link.container)) {
-            if let Some(other) = self.node().runtime.facts(&link.container) {
+            if let Some(other) = self.runtime().facts(&link.container) {
                 return Err(failed(format!(
                     "cannot link to a non running container: /{} AS /{}/{}",
                     other.name, settings.name, link.alias
@@ -127,7 +127,7 @@ impl Keeper {
         let mut settings = container.draft();
         tracing::warn!(container.name = settings.name, %fault, "container not started");
         let error = fault.to_string();
-        let (code, at) = (exit_code_of(&error), self.node().now());
+        let (code, at) = (exit_code_of(&error), self.now());
         let exit = RunExit { code, error, at, ..RunExit::default() };
         settings.record = settings.record.finished(settings.record.run, &exit, policy);
         self.emit_endpoints(container, "disconnect");
@@ -157,10 +157,10 @@ impl Keeper {
         tokio::join!(released, self.try_save(container, &settings));
         container.publish(|now| (now.settings, now.running) = (Arc::new(settings), false));
         if turn.stop.take().is_some_and(|order| order.is_orderly) {
-            self.events().standalone(container, "stop", &[]);
+            self.emit(container, "stop", &[]);
         }
         let more = [("exitCode", code.as_str()), ("execDuration", &seconds.to_string())];
-        self.events().standalone(container, "die", &more);
+        self.emit(container, "die", &more);
     }
 
     fn emit_mounts(&self, container: &Standalone, action: &str) {

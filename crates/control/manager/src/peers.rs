@@ -9,11 +9,11 @@ use std::io;
 use std::sync::Arc;
 
 use dispatch::Transfers;
-use futures::future::BoxFuture;
 use interfaces::peers::PeerStream;
+use peers::protocol::{MESSAGE_BYTES_MAX, PeerAnswerer, read_frame, write_frame};
 use pki::TlsConn;
 use prost::Message;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::BufReader;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -25,19 +25,12 @@ use wire::v1::{PeerCall, PeerReply, PeerRequest};
 use crate::ClusterApi;
 use crate::options::CALL_LIMIT;
 
-/// ALPN protocol name of connections that are meant for another node.
-pub const PROTOCOL: &[u8] = b"shoal-peer";
 /// Streams at a time, those that wait for a sender included.
 const STREAMS_MAX: usize = 4_096;
 /// One node's share of them, so that it cannot lock the others out.
 const STREAMS_PER_NODE_MAX: usize = STREAMS_MAX / 8;
-/// Of the first messages.
-const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 /// Four records of TLS.
 const RELAY_BYTES: usize = 64 * 1024;
-
-/// Serves a stream that is meant for the manager's own node.
-pub type PeerAnswerer = Arc<dyn Fn(PeerCall, PeerStream) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Connects nodes with each other. Clones share everything.
 #[derive(Clone)]
@@ -178,30 +171,6 @@ async fn relay(caller: PeerStream, called: TlsConn) -> io::Result<()> {
 
 pub(crate) fn refusal(problem: impl ToString) -> PeerReply {
     PeerReply { problem: problem.to_string(), ..PeerReply::default() }
-}
-
-/// The caller's side of the first two messages.
-pub async fn ask(stream: &mut PeerStream, request: &PeerRequest) -> io::Result<PeerReply> {
-    write_frame(stream, &request.encode_to_vec()).await?;
-    Ok(PeerReply::decode(&*read_frame(stream, MESSAGE_BYTES_MAX).await?)?)
-}
-
-/// Sends bytes behind their length.
-pub async fn write_frame(stream: &mut PeerStream, bytes: &[u8]) -> io::Result<()> {
-    stream.write_u32(u32::try_from(bytes.len()).map_err(io::Error::other)?).await?;
-    stream.write_all(bytes).await?;
-    stream.flush().await
-}
-
-/// Reads what [`write_frame`] has sent, and refuses more than `bytes_max`.
-pub async fn read_frame(stream: &mut PeerStream, bytes_max: usize) -> io::Result<Vec<u8>> {
-    let length = stream.read_u32().await? as usize;
-    if length > bytes_max {
-        return Err(io::Error::other(format!("a frame of {length} bytes is too long")));
-    }
-    let mut bytes = vec![0; length];
-    stream.read_exact(&mut bytes).await?;
-    Ok(bytes)
 }
 
 #[cfg(test)]

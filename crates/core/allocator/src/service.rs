@@ -4,11 +4,12 @@
 //! Does not know: where tasks go. Invariant: the endpoint is given before the tasks, and a task is
 //! given everything at once or nothing.
 
-use base::Timestamp;
-use state::{Author, Change, ChangeSet, Plan, Resting, Snapshot};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
+
+use base::Timestamp;
+use state::{Author, Change, ChangeSet, Plan, Resting, Snapshot};
 use types::{
     Attachment, Endpoint, EndpointMode, Family, Network, NetworkAttachment, NetworkDriver,
     NetworkId, PortProtocol, PortSpec, PublishMode, Revision, Service, ServiceId, Slot, Task,

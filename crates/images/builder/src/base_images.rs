@@ -38,7 +38,7 @@ impl<'a> Build<'a> {
         let is_native = platform.is_like(&self.builder.platform);
         if !skips_local
             && let Some(record) =
-                self.node().provide_for_build(reference).await.map_err(Failure::new)?
+                self.image_sharing().provide_for_build(reference).await.map_err(Failure::new)?
         {
             let image = BaseImage { id: record.id, ..base_image(record.config_json.as_bytes())? };
             if is_native || Platform::of_image(&image.document).is_like(platform) {
@@ -53,8 +53,10 @@ impl<'a> Build<'a> {
             .into());
         }
         let config = self.runtime().remote_config(reference, self.login(reference).await?).await;
-        let is_from_worker =
-            self.node().shared_image(reference).is_some_and(|image| image.is_from_worker());
+        let is_from_worker = self
+            .image_sharing()
+            .shared_image(reference)
+            .is_some_and(|image| image.is_from_worker());
         base_image(&config.map_err(|error| match is_from_worker {
             true => Failure::new(error).during(
                 "a worker has an image of this name, but builds on other nodes never use it \

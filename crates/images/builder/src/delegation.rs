@@ -24,7 +24,7 @@ impl Build<'_> {
         };
         let vertex = self.job.vertex(&format!("[internal] build on node {node}"));
         vertex.run(async { Ok(()) }).await?;
-        let is_named_here = self.node().names_delegated_builds();
+        let is_named_here = self.image_sharing().names_delegated_builds();
         let mut attrs = self.job.attrs.clone();
         attrs.extend(is_named_here.then(|| (NAMED_BY_MANAGER.to_owned(), "true".to_owned())));
         let response = buildkit::client::delegate(connection, self.job, attrs).await?;
@@ -56,7 +56,7 @@ impl Build<'_> {
     /// Fetches the image by its ID, so that the builder needs no authority over its name.
     async fn fetch_result(self, builder: &str, id: &str) -> Result<Outcome> {
         let builder = builder.parse().map_err(Failure::new)?;
-        self.node().fetch_from_builder(builder, id).await.map_err(Failure::new)?;
+        self.image_sharing().fetch_from_builder(builder, id).await.map_err(Failure::new)?;
         self.outcome_of(id).await?.ok_or_else(|| format!("{id} was removed meanwhile").into())
     }
 
@@ -72,8 +72,8 @@ impl Build<'_> {
     async fn take_back(self, name: &str, id: &str) -> Result<Outcome> {
         // The record of the name may reach this node a moment later.
         for _ in 0..TRIES_MAX {
-            if self.node().shared_image(name).is_some_and(|image| image.id == id) {
-                self.node().provide_image(name).await.map_err(Failure::new)?;
+            if self.image_sharing().shared_image(name).is_some_and(|image| image.id == id) {
+                self.image_sharing().provide_image(name).await.map_err(Failure::new)?;
             }
             if let Some(outcome) = self.outcome_of(id).await? {
                 return Ok(outcome);

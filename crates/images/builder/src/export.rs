@@ -118,7 +118,7 @@ impl Build<'_> {
         names: &[String],
         vertex: &Vertex,
     ) -> Result<()> {
-        let (id, events) = (digest(config_json.as_bytes()), self.builder.keeper.events());
+        let (id, events) = (digest(config_json.as_bytes()), &self.builder.host.events);
         let recorded =
             self.runtime().record_image(config_json.to_owned(), snapshot.clone(), names.to_vec());
         recorded.await.map_err(Failure::new)?;
@@ -127,7 +127,7 @@ impl Build<'_> {
         events.emit("image", "create", &id, &[("name", &id)]);
         for name in names {
             if self.job.attr(NAMED_BY_MANAGER).is_empty()
-                && let Err(fault) = self.node().share_image(name, ImageOrigin::Built).await
+                && let Err(fault) = self.image_sharing().share_image(name, ImageOrigin::Built).await
             {
                 vertex.log(2, format!("WARNING: {name}: {fault}\n"));
             }

@@ -23,10 +23,7 @@ impl Build<'_> {
     pub(crate) fn embed_cache(self, image: &mut Value, stack: &Stack, epoch_ns: Option<u64>) {
         let is_asked = !self.job.cache_exports.is_empty()
             || is_on(self.job, "build-arg:BUILDKIT_INLINE_CACHE");
-        if is_asked
-            || epoch_ns.is_none()
-                && !matches!(self.node().standing_now(), membership::Standing::None)
-        {
+        if is_asked || epoch_ns.is_none() && self.image_sharing().is_in_cluster() {
             let dated = |stamp: &Stamp| Stamp {
                 created_ns: epoch_ns.unwrap_or(stamp.created_ns),
                 ..stamp.clone()
@@ -48,8 +45,10 @@ impl Build<'_> {
         }
         let names = self.job.exporters.iter().flat_map(export::names).flatten();
         for name in Vec::from_iter(names) {
-            let built =
-                self.node().trusted_image(&name).filter(|image| image.origin == ImageOrigin::Built);
+            let built = self
+                .image_sharing()
+                .trusted_image(&name)
+                .filter(|image| image.origin == ImageOrigin::Built);
             let Some(built) = built else { continue };
             if let Err(failure) =
                 self.import(name, Some(&built.id), wanted, &self.job.vertex("")).await

@@ -26,12 +26,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use buildkit::proto::{PruneRequest, UsageRecord};
 use buildkit::{Artifact, Backend, Failure, Job};
 use dockerfile::Platform;
+use events::Events;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use membership::Node;
+use image_sharing::ImageSharing;
+use interfaces::SharedIds;
+use node_network::NetworkAttacher;
 use runtime::ContainerRuntime;
-use standalone::Keeper;
 use tokio::sync::Semaphore;
 
 pub use crate::cache::Cache;
@@ -47,8 +49,20 @@ pub struct Config {
     pub allow_insecure: bool,
 }
 
+/// The parts of a node that builds use.
+pub struct BuildHost {
+    pub runtime: ContainerRuntime,
+    pub networks: Arc<NetworkAttacher>,
+    pub image_sharing: Arc<ImageSharing>,
+    pub events: Events,
+    pub ids: SharedIds,
+    /// As `uname -m` prints it.
+    pub architecture: String,
+    pub cpus: u64,
+}
+
 pub struct Builder {
-    keeper: Keeper,
+    host: BuildHost,
     cache: Arc<Cache>,
     config: Config,
     platform: Platform,
@@ -60,20 +74,18 @@ type Result<T> = std::result::Result<T, Failure>;
 
 impl Builder {
     #[must_use]
-    pub fn new(keeper: Keeper, cache: Arc<Cache>, config: Config) -> Self {
-        let machine = &keeper.node().machine;
+    pub fn new(host: BuildHost, cache: Arc<Cache>, config: Config) -> Self {
         let platform =
-            Platform::parse(&format!("linux/{}", machine.architecture), &Platform::default());
-        let slots = Semaphore::new((machine.cpus as usize).max(SLOTS_MIN));
-        Self { keeper, cache, config, platform: platform.unwrap_or_default(), slots }
+            Platform::parse(&format!("linux/{}", host.architecture), &Platform::default());
+        let slots = Semaphore::new((host.cpus as usize).max(SLOTS_MIN));
+        Self { host, cache, config, platform: platform.unwrap_or_default(), slots }
     }
 
     /// Runnable processes for each core, of which every running build counts as one at least.
     #[must_use]
     pub fn load(&self) -> f64 {
         let average = nix::sys::sysinfo::sysinfo().map_or(0.0, |info| info.load_average().0);
-        average.max(self.cache.running_builds() as f64)
-            / self.keeper.node().machine.cpus.max(1) as f64
+        average.max(self.cache.running_builds() as f64) / self.host.cpus.max(1) as f64
     }
 
     /// Takes a context that comes as one archive.
@@ -105,7 +117,7 @@ impl Backend for Builder {
     }
 
     fn host_gateway(&self) -> String {
-        self.keeper.node().network().host_gateway().to_string()
+        self.host.networks.network().host_gateway().to_string()
     }
 
     fn solve<'a>(&'a self, job: &'a Job) -> BoxFuture<'a, Result<Arc<dyn Artifact>>> {
@@ -142,7 +154,7 @@ impl Backend for Builder {
     }
 
     fn prune(&self, choice: PruneRequest) -> BoxFuture<'_, Result<Vec<UsageRecord>>> {
-        let (cache, events) = (Arc::clone(&self.cache), self.keeper.events().clone());
+        let (cache, events) = (Arc::clone(&self.cache), self.host.events.clone());
         let tell = move |all: &Vec<UsageRecord>| {
             events.pruned("builder", all.iter().map(|one| one.size as u64).sum())
         };
@@ -158,12 +170,12 @@ struct Build<'a> {
 }
 
 impl<'a> Build<'a> {
-    fn node(self) -> &'a Arc<Node> {
-        self.builder.keeper.node()
+    fn image_sharing(self) -> &'a ImageSharing {
+        &self.builder.host.image_sharing
     }
 
     fn runtime(self) -> &'a ContainerRuntime {
-        &self.node().runtime
+        &self.builder.host.runtime
     }
 
     fn cache(self) -> &'a Arc<Cache> {

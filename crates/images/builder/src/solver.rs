@@ -63,7 +63,7 @@ impl<'a> Solver<'a> {
         Self {
             build,
             sandbox,
-            networks: Networks::new(build.node()),
+            networks: Networks::new(&build.builder.host),
             plan,
             source,
             contexts,

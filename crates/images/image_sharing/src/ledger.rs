@@ -15,7 +15,7 @@ use types::{ImageKey, ImageOrigin, SharedImage};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Ledger {
+pub(crate) struct Ledger {
     /// Cluster and epoch that names were announced to.
     pub scope: String,
     /// Names that were given on this node.
@@ -36,7 +36,7 @@ pub(super) struct Ledger {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct OwnName {
+pub(crate) struct OwnName {
     pub id: String,
     pub origin: ImageOrigin,
     pub claim: Claim,
@@ -46,7 +46,7 @@ pub(super) struct OwnName {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Claim {
+pub(crate) enum Claim {
     /// Given outside this cluster: it counts if the name is free.
     Offered,
     /// Given in this cluster, and not yet known to the leader.
@@ -55,17 +55,17 @@ pub(super) enum Claim {
 }
 
 impl Ledger {
-    pub(super) fn knows(&self, id: &str) -> bool {
+    pub(crate) fn knows(&self, id: &str) -> bool {
         self.own.values().any(|own| own.id == id) || self.received.iter().any(|key| key.1 == id)
     }
 
     /// `true` if the image has this name here because it was fetched from another node.
-    pub(super) fn is_copy(&self, key: &ImageKey) -> bool {
+    pub(crate) fn is_copy(&self, key: &ImageKey) -> bool {
         self.received.contains(key) || self.received_earlier.contains(key)
     }
 
     /// `true` if a report is on its way that ends the record.
-    pub(super) fn is_ending(&self, record: &SharedImage) -> bool {
+    pub(crate) fn is_ending(&self, record: &SharedImage) -> bool {
         let replaces = |own: &OwnName| {
             let is_offered = !self.local.contains_key(&record.name);
             own.id != record.id
@@ -75,14 +75,14 @@ impl Ledger {
     }
 
     /// `true` if the record's name means something else on this node.
-    pub(super) fn overrules(&self, record: &SharedImage) -> bool {
+    pub(crate) fn overrules(&self, record: &SharedImage) -> bool {
         self.is_ending(record)
             || self.local.get(&record.name).is_some_and(|id| id.as_ref() == Some(&record.id))
     }
 
     /// Another cluster, or one restored from a backup, may not know this node's names, and its
     /// lack of a record is no reason to remove a copy.
-    pub(super) fn enter(&mut self, scope: String) {
+    pub(crate) fn enter(&mut self, scope: String) {
         let before = std::mem::replace(&mut self.scope, scope);
         if before == self.scope {
             return;
@@ -101,7 +101,7 @@ impl Ledger {
     }
 
     /// Offers the names again that were rejected while this node was a worker.
-    pub(super) fn offer_local_names(&mut self) {
+    pub(crate) fn offer_local_names(&mut self) {
         for name in std::mem::take(&mut self.local).into_keys() {
             if let Some(own) = self.own.get_mut(&name).filter(|own| own.claim == Claim::Announced) {
                 own.claim = Claim::Offered;
@@ -110,7 +110,7 @@ impl Ledger {
     }
 
     /// Notes the facts of the table that this node still needs when the records are gone.
-    pub(super) fn learn(&mut self, table: &SharedImages) {
+    pub(crate) fn learn(&mut self, table: &SharedImages) {
         for (name, own) in self.own.iter_mut().filter(|(_, own)| own.claim == Claim::Announced) {
             if let Some(record) = table.records.get(&(name.clone(), own.id.clone())) {
                 own.version = record.version;
@@ -125,7 +125,7 @@ impl Ledger {
     }
 
     /// Forgets an image that has been deleted here, without withdrawing its names.
-    pub(super) fn forget(&mut self, id: &str) {
+    pub(crate) fn forget(&mut self, id: &str) {
         for (name, _) in self.own.extract_if(.., |_, own| own.id == id) {
             self.local.remove(&name);
         }
@@ -134,13 +134,13 @@ impl Ledger {
     }
 }
 
-pub(super) struct LedgerFile {
+pub(crate) struct LedgerFile {
     path: Arc<Mutex<PathBuf>>,
     content: watch::Sender<Arc<Ledger>>,
 }
 
 impl LedgerFile {
-    pub(super) fn open(data_dir: &Path) -> Self {
+    pub(crate) fn open(data_dir: &Path) -> Self {
         let path = data_dir.join("shared-images.json");
         let read = std::fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
         let content = read.unwrap_or_else(|error| {
@@ -152,11 +152,11 @@ impl LedgerFile {
         Self { path: Arc::new(Mutex::new(path)), content: watch::Sender::new(Arc::new(content)) }
     }
 
-    pub(super) fn read(&self) -> Arc<Ledger> {
+    pub(crate) fn read(&self) -> Arc<Ledger> {
         Arc::clone(&self.content.borrow())
     }
 
-    pub(super) async fn change(
+    pub(crate) async fn change(
         &self,
         change: impl FnOnce(&mut Ledger),
     ) -> Result<(), RuntimeError> {

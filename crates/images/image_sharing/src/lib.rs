@@ -18,19 +18,48 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use agent::{ImageLinks, SharedImages};
+use futures::future::BoxFuture;
+use interfaces::membership::{MembershipView, NoCluster};
 use interfaces::runtime::{ImageRecord, RegistryAuth, Runtime, RuntimeError};
+use peers::Peers;
+use runtime::ContainerRuntime;
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 use tokio::time::timeout;
 use types::{ErrorCode, Fault, ImageName, ImageOrigin, SharedImage};
+use wire::v1::image_report::Report;
 
-use crate::Node;
 use ledger::LedgerFile;
 
 /// A registry that is silent for so long counts as away, if another node has the image.
 pub const REGISTRY_MAX: Duration = Duration::from_secs(5);
 
-pub(crate) struct Images {
-    pub table: watch::Sender<Option<SharedImages>>,
+/// The call to the leader that image sharing needs.
+pub trait ImageReporter: MembershipView {
+    /// Tells the leader what has happened to an image on this node.
+    fn report_image(&self, report: Report) -> BoxFuture<'_, Result<(), Fault>>;
+}
+
+impl ImageReporter for NoCluster {
+    fn report_image(&self, _: Report) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(std::future::ready(Err(no_leader())))
+    }
+}
+
+/// The error for a report that cannot be sent right now.
+#[must_use]
+pub fn no_leader() -> Fault {
+    Fault::new(ErrorCode::Unavailable, "no leader answers")
+}
+
+/// This node's part in sharing images with the rest of the cluster.
+pub struct ImageSharing {
+    runtime: ContainerRuntime,
+    cluster: Arc<dyn ImageReporter>,
+    peers: Arc<Peers>,
+    /// This host's CPU architecture, as `uname -m` prints it.
+    architecture: String,
+    /// The cluster's image records; `None` until the managers have sent them.
+    table: watch::Sender<Option<SharedImages>>,
     ledger: LedgerFile,
     /// Keeps reports about names in their order.
     announcing: Mutex<()>,
@@ -42,9 +71,20 @@ pub(crate) struct Images {
     received_bytes: Arc<AtomicU64>,
 }
 
-impl Images {
-    pub(crate) fn open(data_dir: &Path) -> Self {
+impl ImageSharing {
+    #[must_use]
+    pub fn open(
+        data_dir: &Path,
+        architecture: String,
+        runtime: ContainerRuntime,
+        cluster: Arc<dyn ImageReporter>,
+        peers: Arc<Peers>,
+    ) -> Self {
         Self {
+            runtime,
+            cluster,
+            peers,
+            architecture,
             table: watch::Sender::default(),
             ledger: LedgerFile::open(data_dir),
             announcing: Mutex::default(),
@@ -58,9 +98,21 @@ impl Images {
 
     /// `true` if other nodes may ask for the image by its ID. Any node can make a record with any
     /// ID, so a record alone does not open an image that may have needed a login.
-    pub(crate) fn is_shared(&self, image: &ImageRecord) -> bool {
+    pub fn is_shared(&self, image: &ImageRecord) -> bool {
         let ledger = self.ledger.read();
         !is_of_registry(image) && !ledger.pulled.contains(&image.id) || ledger.knows(&image.id)
+    }
+
+    /// Drops the cluster's records when this node leaves the cluster.
+    pub fn forget_cluster(&self) {
+        self.table.send_replace(None);
+    }
+
+    /// Also `true` for a member that is starting, is locked or has failed to start.
+    #[must_use]
+    pub fn is_in_cluster(&self) -> bool {
+        let info = self.cluster.info_now();
+        info.is_none_or(|info| info.member || info.locked || !info.error.is_empty())
     }
 
     /// One fetch of an image at a time.
@@ -78,22 +130,22 @@ fn is_of_registry(image: &ImageRecord) -> bool {
     image.digests.iter().any(|pinned| !pinned.ends_with(&image.id))
 }
 
-impl Node {
+impl ImageSharing {
     /// Bytes of layers that were sent to other nodes, and received from them.
     pub fn image_traffic(&self) -> (u64, u64) {
-        let Images { sent_bytes, received_bytes, .. } = &self.images;
+        let Self { sent_bytes, received_bytes, .. } = self;
         (sent_bytes.load(Ordering::Relaxed), received_bytes.load(Ordering::Relaxed))
     }
 
     /// The cluster's record for a reference, unless this node has a newer word on the name.
     pub fn shared_image(&self, reference: &str) -> Option<SharedImage> {
         let name = ImageName::parse(reference).ok()?;
-        let record = self.images.table.borrow().as_ref()?.meant_by(&name)?.clone();
-        (name.digest.is_some() || !self.images.ledger.read().overrules(&record)).then_some(record)
+        let record = self.table.borrow().as_ref()?.meant_by(&name)?.clone();
+        (name.digest.is_some() || !self.ledger.read().overrules(&record)).then_some(record)
     }
 
     fn runnable_image(&self, reference: &str) -> Option<SharedImage> {
-        self.shared_image(reference).filter(|record| record.runs_on(&self.machine.architecture))
+        self.shared_image(reference).filter(|record| record.runs_on(&self.architecture))
     }
 
     /// Fetches the image if the reference means one that was built or loaded on another node.
@@ -208,9 +260,9 @@ impl Node {
             .map_or_else(|_| reference.to_owned(), |name| name.to_string());
         if let Some(local) = self.runtime.find_image(reference).await? {
             // The copy of a name that has left the cluster stays while a container has it.
-            let is_stale = self.images.table.borrow().is_some()
+            let is_stale = self.table.borrow().is_some()
                 && !is_of_registry(&local)
-                && self.images.ledger.read().received.contains(&(name.clone(), local.id));
+                && self.ledger.read().received.contains(&(name.clone(), local.id));
             return match is_stale && self.registry_has(reference, login.clone()).await {
                 true => agent::pull(&self.runtime, reference, login).await,
                 false => Ok(()),
@@ -231,13 +283,13 @@ impl Node {
         }
     }
 
-    pub(crate) fn image_links(self: &Arc<Self>) -> ImageLinks {
-        let node = Arc::clone(self);
+    pub fn agent_links(self: &Arc<Self>) -> ImageLinks {
+        let sharing = Arc::clone(self);
         ImageLinks {
-            table: self.images.table.clone(),
+            table: self.table.clone(),
             provider: Arc::new(move |reference, login| {
-                let node = Arc::clone(&node);
-                Box::pin(async move { node.provide_for_task(&reference, login).await })
+                let sharing = Arc::clone(&sharing);
+                Box::pin(async move { sharing.provide_for_task(&reference, login).await })
             }),
         }
     }

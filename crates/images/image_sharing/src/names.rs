@@ -12,21 +12,21 @@ use interfaces::runtime::{Runtime, RuntimeError};
 use tokio::sync::MutexGuard;
 use tokio::time::timeout;
 use types::{ErrorCode, Fault, ImageName, ImageOrigin, NodeId, SharedImage};
+use wire::v1::ImageKey;
 use wire::v1::image_report::Report;
-use wire::v1::{ImageKey, ImageReport};
 
-use super::ledger::{Claim, OwnName};
-use crate::{Node, join};
+use crate::ledger::{Claim, OwnName};
+use crate::{ImageSharing, no_leader};
 
 /// A user waits so long for the leader; then the report is made later.
-pub(super) const REPORT_MAX: Duration = Duration::from_secs(10);
+pub(crate) const REPORT_MAX: Duration = Duration::from_secs(10);
 /// For a stored record to come back to this node.
 const ECHO_MAX: Duration = Duration::from_secs(2);
 
 /// Names that the leader has rejected, with its reasons.
 type Rejections = BTreeMap<String, Fault>;
 
-impl Node {
+impl ImageSharing {
     /// Lets a name of this node mean its image on every node, and returns once it does. Outside a
     /// cluster that is remembered for the next one.
     ///
@@ -47,13 +47,13 @@ impl Node {
         };
         let claim = match &known {
             Some(known) if says_as_much(known) => Claim::Announced,
-            _ if self.facts_now().is_none_or(|facts| facts.member) => Claim::Named,
+            _ if self.cluster.info_now().is_none_or(|facts| facts.member) => Claim::Named,
             _ => Claim::Offered,
         };
         let version = known.map_or(0, |known| known.version);
         // Taken before the change, so that a rejection reaches this user and not only the log.
-        let turn = timeout(REPORT_MAX, self.images.announcing.lock()).await;
-        let noted = self.images.ledger.change(|ledger| {
+        let turn = timeout(REPORT_MAX, self.announcing.lock()).await;
+        let noted = self.ledger.change(|ledger| {
             let key = (name.clone(), image.id.clone());
             ledger.received.remove(&key);
             ledger.received_earlier.remove(&key);
@@ -76,9 +76,9 @@ impl Node {
         let parsed = ImageName::parse(name)?;
         let Some(name) = parsed.tagged() else { return Ok(()) };
         let record =
-            self.images.table.borrow().as_ref().and_then(|table| table.meant_by(&parsed).cloned());
+            self.table.borrow().as_ref().and_then(|table| table.meant_by(&parsed).cloned());
         let local = self.runtime.find_image(&name).await.map_err(internal)?;
-        let noted = self.images.ledger.change(|ledger| {
+        let noted = self.ledger.change(|ledger| {
             ledger.local.remove(&name);
             let own = ledger.own.remove(&name).filter(|own| own.claim != Claim::Offered);
             match record {
@@ -92,13 +92,13 @@ impl Node {
             }
         });
         noted.await.map_err(internal)?;
-        let turn = timeout(REPORT_MAX, self.images.announcing.lock()).await;
+        let turn = timeout(REPORT_MAX, self.announcing.lock()).await;
         self.announce_now(turn.ok()).await.map(drop)
     }
 
     /// `true` if the leader would let this node end the record's name.
     pub fn may_withdraw(&self, record: &SharedImage) -> bool {
-        let own = self.facts_now().and_then(|facts| facts.node);
+        let own = self.cluster.info_now().and_then(|facts| facts.node);
         // A leader of format 3 sends no rank, and lets every node withdraw.
         self.is_manager()
             || record.named_by.is_none()
@@ -106,30 +106,24 @@ impl Node {
     }
 
     fn is_manager(&self) -> bool {
-        self.facts_now().is_some_and(|facts| facts.manager)
+        self.cluster.info_now().is_some_and(|facts| facts.manager)
     }
 
     /// The origin that a further name of the image has; `None` for an image of a registry.
     pub fn origin_of_image(&self, image: &interfaces::runtime::ImageRecord) -> Option<ImageOrigin> {
-        let own = self
-            .images
-            .ledger
-            .read()
-            .own
-            .values()
-            .find(|own| own.id == image.id)
-            .map(|own| own.origin);
-        let table = self.images.table.borrow();
+        let own =
+            self.ledger.read().own.values().find(|own| own.id == image.id).map(|own| own.origin);
+        let table = self.table.borrow();
         let told =
             table.iter().flat_map(|table| table.records.values()).find(|one| one.id == image.id);
         let origin = own.or(told.map(|record| record.origin)).unwrap_or(ImageOrigin::Built);
-        self.images.is_shared(image).then_some(origin)
+        self.is_shared(image).then_some(origin)
     }
 
     /// `turn` is `None` if the reports before have not ended in time.
     async fn announce_now(&self, turn: Option<MutexGuard<'_, ()>>) -> Result<Rejections, Fault> {
         // Without a table this is no cluster, or one whose managers do not know images yet.
-        if self.images.table.borrow().is_none() {
+        if self.table.borrow().is_none() {
             return Ok(Rejections::new());
         }
         let announced = match turn {
@@ -142,19 +136,22 @@ impl Node {
     }
 
     /// Makes all reports that are due.
-    pub(super) async fn announce(&self) -> Result<(), Fault> {
-        self.announce_in(self.images.announcing.lock().await).await.map(drop)
+    pub(crate) async fn announce(&self) -> Result<(), Fault> {
+        self.announce_in(self.announcing.lock().await).await.map(drop)
     }
 
     async fn announce_in(&self, _turn: MutexGuard<'_, ()>) -> Result<Rejections, Fault> {
         let mut rejections = Rejections::new();
-        let epoch = self.images.table.borrow().as_ref().map(|table| table.epoch);
-        let Some((epoch, member)) = epoch.zip(self.member().await) else { return Ok(rejections) };
-        let (identity, file) = (member.tls.identity(), &self.images.ledger);
+        let epoch = self.table.borrow().as_ref().map(|table| table.epoch);
+        let info = self.cluster.info().await;
+        let (Some(epoch), Some(cluster), Some(node)) = (epoch, info.cluster, info.node) else {
+            return Ok(rejections);
+        };
+        let file = &self.ledger;
         let is_manager = self.is_manager();
-        let was_manager = self.images.was_manager.swap(is_manager, Ordering::Relaxed);
+        let was_manager = self.was_manager.swap(is_manager, Ordering::Relaxed);
         let entered = file.change(|ledger| {
-            ledger.enter(format!("{}/{epoch}", identity.cluster));
+            ledger.enter(format!("{cluster}/{epoch}"));
             if is_manager && !was_manager {
                 ledger.offer_local_names();
             }
@@ -162,16 +159,17 @@ impl Node {
         entered.await.map_err(internal)?;
         let ledger = file.read();
         for key in &ledger.withdrawn {
-            self.report_image(Report::Withdrawn(ImageKey {
-                name: key.0.clone(),
-                id: key.1.clone(),
-            }))
-            .await?;
+            self.cluster
+                .report_image(Report::Withdrawn(ImageKey {
+                    name: key.0.clone(),
+                    id: key.1.clone(),
+                }))
+                .await?;
             self.until_told(|table| table.records.get(key).is_none_or(|one| !one.is_current)).await;
             file.change(|ledger| _ = ledger.withdrawn.remove(key)).await.map_err(internal)?;
         }
         for (name, own) in ledger.own.iter().filter(|(_, own)| own.claim != Claim::Announced) {
-            let rejection = self.announce_name(NodeId(identity.node), name, own).await?;
+            let rejection = self.announce_name(node, name, own).await?;
             let held = rejection.as_ref().map(|_| self.id_of_name(name));
             let noted = file.change(|ledger| {
                 if let Some(known) = ledger.own.get_mut(name).filter(|known| *known == own) {
@@ -183,7 +181,7 @@ impl Node {
             rejections.extend(rejection.map(|fault| (name.clone(), fault)));
         }
         let learned = file.change(|ledger| {
-            if let Some(table) = self.images.table.borrow().as_ref().filter(|t| t.epoch == epoch) {
+            if let Some(table) = self.table.borrow().as_ref().filter(|t| t.epoch == epoch) {
                 ledger.learn(table);
             }
         });
@@ -192,7 +190,7 @@ impl Node {
 
     fn id_of_name(&self, name: &str) -> Option<String> {
         let name = ImageName::parse(name).ok()?;
-        Some(self.images.table.borrow().as_ref()?.meant_by(&name)?.id.clone())
+        Some(self.table.borrow().as_ref()?.meant_by(&name)?.id.clone())
     }
 
     /// Returns the leader's rejection, which would come again if the report were repeated.
@@ -218,7 +216,7 @@ impl Node {
         };
         let (is_offer, parsed) = (own.claim == Claim::Offered, ImageName::parse(name)?);
         let report = if is_offer { Report::Offered } else { Report::Named };
-        match self.report_image(report((&record).into())).await {
+        match self.cluster.report_image(report((&record).into())).await {
             Err(fault) if fault.code == ErrorCode::Invalid => {
                 tracing::warn!(name, %fault, "the image stays on this node");
                 return Ok(Some(fault));
@@ -238,28 +236,14 @@ impl Node {
 
     /// Another node may have changed the name again, so that the wait is in vain.
     async fn until_told(&self, is_told: impl Fn(&SharedImages) -> bool) {
-        let mut table = self.images.table.subscribe();
+        let mut table = self.table.subscribe();
         let _ =
             timeout(ECHO_MAX, table.wait_for(|table| table.as_ref().is_none_or(&is_told))).await;
-    }
-
-    pub(super) async fn report_image(&self, report: Report) -> Result<(), Fault> {
-        let member = self.member().await.ok_or_else(no_leader)?;
-        let orders = member.orders.borrow().clone();
-        if !orders.connected {
-            return Err(no_leader());
-        }
-        let managers = [vec![orders.leader], orders.managers].concat();
-        join::report_image(&member.tls, &managers, &ImageReport { report: Some(report) }).await
     }
 }
 
 fn stays_here(reason: &str) -> Fault {
     Fault::new(ErrorCode::PermissionDenied, format!("the image stays on this node: {reason}"))
-}
-
-fn no_leader() -> Fault {
-    Fault::new(ErrorCode::Unavailable, "no leader answers")
 }
 
 fn internal(error: RuntimeError) -> Fault {

@@ -11,13 +11,13 @@ use tokio::time::{Instant, timeout};
 use types::{ErrorCode, Fault, NodeId, SharedImage};
 use wire::v1::image_report::Report;
 
-use super::names::REPORT_MAX;
-use crate::{Node, Standing};
+use crate::ImageSharing;
+use crate::names::REPORT_MAX;
 
 /// A node that takes this long to fail counts as not answering.
 const SLOW_FAILURE: Duration = Duration::from_secs(5);
 
-impl Node {
+impl ImageSharing {
     /// Removes those of the images `among` that no container uses and the cluster can spare: the
     /// ones without a name, or all. Returns Docker's lines and the bytes that were freed.
     pub async fn prune_images(
@@ -25,11 +25,10 @@ impl Node {
         among: &[String],
         all: bool,
     ) -> Result<(Vec<String>, u64), RuntimeError> {
-        let is_member = self.facts_now().is_none_or(|facts| facts.member || facts.locked);
+        let is_member = self.cluster.info_now().is_none_or(|facts| facts.member || facts.locked);
         // Names that are still on their way to the leader have no record that could protect them.
         let announced = timeout(REPORT_MAX, self.announce()).await;
-        let mut has_leader =
-            self.images.table.borrow().is_some() && matches!(announced, Ok(Ok(())));
+        let mut has_leader = self.table.borrow().is_some() && matches!(announced, Ok(Ok(())));
         let spares = self.spare_images();
         let mut released = Vec::new();
         let mut silent = BTreeSet::new();
@@ -42,7 +41,9 @@ impl Node {
             } else if has_leader
                 && (self.is_alone() || self.is_kept_elsewhere(&id, &mut silent).await)
             {
-                match timeout(REPORT_MAX, self.report_image(Report::Pruning(id.clone()))).await {
+                match timeout(REPORT_MAX, self.cluster.report_image(Report::Pruning(id.clone())))
+                    .await
+                {
                     Ok(Ok(())) => released.push(id),
                     Ok(Err(fault)) => tracing::info!(image = id, %fault, "image is not pruned"),
                     Err(_) => has_leader = false,
@@ -51,7 +52,7 @@ impl Node {
         }
         let pruned = self.runtime.prune_images(&released, all).await?;
         let deleted = pruned.0.iter().filter_map(|line| line.strip_prefix("Deleted: "));
-        let noted = self.images.ledger.change(|ledger| deleted.for_each(|id| ledger.forget(id)));
+        let noted = self.ledger.change(|ledger| deleted.for_each(|id| ledger.forget(id)));
         // The images are gone, but a full disk may not have their space back yet.
         if let Err(error) = noted.await {
             tracing::warn!(%error, "cannot record that images were pruned");
@@ -81,9 +82,9 @@ impl Node {
     /// `true` if another keeper reads its copy now and finds it intact. `silent` collects the nodes
     /// that don't answer, so that each of them costs one timeout.
     async fn is_kept_elsewhere(&self, id: &str, silent: &mut BTreeSet<NodeId>) -> bool {
-        let own = self.facts_now().and_then(|facts| facts.node);
+        let own = self.cluster.info_now().and_then(|facts| facts.node);
         let keepers: BTreeSet<NodeId> = {
-            let table = self.images.table.borrow();
+            let table = self.table.borrow();
             let records = table.iter().flat_map(|table| table.records.values());
             records.filter(|one| one.id == id).flat_map(|one| one.keepers.clone()).collect()
         };
@@ -100,13 +101,12 @@ impl Node {
     }
 
     fn is_alone(&self) -> bool {
-        matches!(self.standing_now(), Standing::Manager(cluster)
-            if cluster.snapshot().nodes().nth(1).is_none())
+        self.cluster.cluster_state().is_some_and(|state| state.nodes().nth(1).is_none())
     }
 
     fn may_be_shared(&self, id: &str) -> bool {
-        let table = self.images.table.borrow();
-        self.images.ledger.read().knows(id)
+        let table = self.table.borrow();
+        self.ledger.read().knows(id)
             || table.iter().flat_map(|table| table.records.keys()).any(|key| key.1 == id)
     }
 }

@@ -8,16 +8,16 @@ use std::time::Duration;
 use interfaces::runtime::{Runtime, RuntimeError};
 use types::{ImageKey, ImageOrigin, SharedImage};
 
-use super::is_of_registry;
-use super::ledger::Claim;
-use crate::Node;
+use crate::ImageSharing;
+use crate::is_of_registry;
+use crate::ledger::Claim;
 
 /// A copy that a container held, or that could not be fetched, is looked at again this often.
 const LOOK_PERIOD: Duration = Duration::from_secs(3);
 
-impl Node {
+impl ImageSharing {
     /// Runs until it is dropped. A long fetch holds up neither reports nor removals.
-    pub(crate) async fn keep_images(&self) {
+    pub async fn run(&self) {
         tokio::join!(
             self.with_each_table(|| self.tidy_images()),
             self.with_each_table(|| self.fetch_spares())
@@ -25,7 +25,7 @@ impl Node {
     }
 
     async fn with_each_table<F: Future<Output = ()>>(&self, work: impl Fn() -> F) {
-        let mut table = self.images.table.subscribe();
+        let mut table = self.table.subscribe();
         loop {
             table.mark_unchanged();
             work().await;
@@ -35,8 +35,10 @@ impl Node {
 
     /// Records that this node keeps a copy for, apart from its own names.
     pub fn spare_images(&self) -> Vec<SharedImage> {
-        let Some(node) = self.facts_now().and_then(|facts| facts.node) else { return Vec::new() };
-        let (ledger, table) = (self.images.ledger.read(), self.images.table.borrow());
+        let Some(node) = self.cluster.info_now().and_then(|facts| facts.node) else {
+            return Vec::new();
+        };
+        let (ledger, table) = (self.ledger.read(), self.table.borrow());
         let is_own = |record: &SharedImage| {
             ledger.own.get(&record.name).is_some_and(|own| own.id == record.id)
         };
@@ -66,7 +68,7 @@ impl Node {
         }
     }
 
-    pub(super) async fn fetch_shared(&self, record: &SharedImage) -> Result<(), RuntimeError> {
+    pub(crate) async fn fetch_shared(&self, record: &SharedImage) -> Result<(), RuntimeError> {
         if self.runtime.find_image(&record.id).await?.is_some() {
             return Ok(());
         }
@@ -77,7 +79,7 @@ impl Node {
     }
 
     async fn note_received(&self, record: &SharedImage) -> Result<(), RuntimeError> {
-        let noted = self.images.ledger.change(|ledger| {
+        let noted = self.ledger.change(|ledger| {
             // A user may have loaded the same image here meanwhile: that one is no copy.
             if ledger.own.get(&record.name).is_none_or(|own| own.id != record.id) {
                 ledger.received.insert(record.key());
@@ -88,40 +90,40 @@ impl Node {
     }
 
     /// Gives this node's copy the record's name, if that is still its name.
-    pub(super) async fn take_name(&self, record: &SharedImage) -> Result<(), RuntimeError> {
+    pub(crate) async fn take_name(&self, record: &SharedImage) -> Result<(), RuntimeError> {
         let is_current = self.runnable_image(&record.name).is_some_and(|now| now.id == record.id);
         let Some(image) = self.runtime.find_image(&record.id).await? else { return Ok(()) };
         if !is_current || image.references.contains(&record.name) {
             return Ok(());
         }
-        if self.images.is_shared(&image) {
+        if self.is_shared(&image) {
             self.note_received(record).await?;
         }
         self.runtime.tag_image(&record.id, &record.name).await.map(drop)
     }
 
     async fn tidy_images(&self) {
-        let epoch = self.images.table.borrow().as_ref().map(|table| table.epoch);
+        let epoch = self.table.borrow().as_ref().map(|table| table.epoch);
         if let Err(fault) = self.announce().await {
             return tracing::debug!(%fault, "names of images are reported later");
         }
         // The ledger has entered the epoch that was read before, and perhaps no later one.
         let has_ended = |key: &ImageKey| {
-            let table = self.images.table.borrow();
+            let table = self.table.borrow();
             table
                 .as_ref()
                 .is_some_and(|table| Some(table.epoch) == epoch && !table.records.contains_key(key))
         };
         self.untag_ended_names().await;
         let mut gone = Vec::new();
-        for key in self.images.ledger.read().received.iter().filter(|key| has_ended(key)) {
+        for key in self.ledger.read().received.iter().filter(|key| has_ended(key)) {
             match self.remove_copy(key).await {
                 Ok(true) => gone.push(key.clone()),
                 Ok(false) => {}
                 Err(error) => tracing::debug!(image = key.0, %error, "a copy stays for now"),
             }
         }
-        let noted = self.images.ledger.change(|ledger| {
+        let noted = self.ledger.change(|ledger| {
             ledger.received.retain(|key| !gone.contains(key));
             ledger.own.retain(|name, own| {
                 own.claim != Claim::Announced
@@ -137,7 +139,7 @@ impl Node {
     /// A copy may outlive its name, for a container or a pinned service. If a worker gave the name,
     /// the copy must not keep answering to it.
     async fn untag_ended_names(&self) {
-        let ledger = self.images.ledger.read();
+        let ledger = self.ledger.read();
         for (name, id) in ledger.received.iter().filter(|key| ledger.from_workers.contains(&key.1))
         {
             let is_tagged =
@@ -157,7 +159,6 @@ impl Node {
         let Some(image) = image.filter(|image| !is_of_registry(image)) else { return Ok(true) };
         let has_other_names = image.references.iter().any(|other| other != name);
         let is_needed = self
-            .images
             .table
             .borrow()
             .iter()

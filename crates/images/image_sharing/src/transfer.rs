@@ -12,7 +12,8 @@ use std::time::Duration;
 use futures::StreamExt;
 use interfaces::peers::PeerStream;
 use interfaces::runtime::{ImageRecord, Runtime, RuntimeError};
-use manager::peers::{read_frame, write_frame};
+use peers::PeerLink;
+use peers::protocol::{read_frame, write_frame};
 use runtime::ImageOffer;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -23,8 +24,7 @@ use types::{NodeId, limits};
 use wire::v1::PeerRequest;
 use wire::v1::image_report::Report;
 
-use crate::peers::PeerLink;
-use crate::{Node, Standing};
+use crate::ImageSharing;
 
 /// As long as a pull may take: for a turn, and for the receiver's work between two layers.
 const WAIT_MAX: Duration = Duration::from_secs(30 * 60);
@@ -42,28 +42,29 @@ const VERIFY: u32 = u32::MAX;
 /// The largest configuration, escaped once more.
 const FRAME_BYTES_MAX: usize = 20 * 1024 * 1024;
 
-impl Node {
-    pub(super) async fn peer_has(&self, image: &str) -> bool {
+impl ImageSharing {
+    pub(crate) async fn peer_has(&self, image: &str) -> bool {
         let request =
             PeerRequest { image: image.to_owned(), probe: true, ..PeerRequest::default() };
-        let is_known = self.images.table.borrow().is_some();
+        let is_known = self.table.borrow().is_some();
         is_known
             && self
-                .ask_for_peer(None, &request)
+                .peers
+                .request(None, &request)
                 .await
                 .is_ok_and(|(reply, _)| reply.problem.is_empty())
     }
 
     /// Fetches an image by its ID or whole reference from the nodes that the leader names.
-    pub(super) async fn fetch_image(&self, image: &str) -> Result<(), RuntimeError> {
-        let _turn = self.images.turn(image).await;
+    pub(crate) async fn fetch_image(&self, image: &str) -> Result<(), RuntimeError> {
+        let _turn = self.turn(image).await;
         let mut request = PeerRequest { image: image.to_owned(), ..PeerRequest::default() };
         let (begun, mut failures, mut last) = (Instant::now(), 0, None::<String>);
         while failures < FAILURES_MAX && begun.elapsed() < WAIT_MAX {
             if self.has_sound_image(image).await? {
                 return Ok(());
             }
-            let fetched = match self.ask_for_peer(None, &request).await {
+            let fetched = match self.peers.request(None, &request).await {
                 Ok((reply, _)) if reply.again => continue,
                 Ok((reply, _)) if reply.node.is_empty() => {
                     last.get_or_insert(reply.problem);
@@ -71,8 +72,10 @@ impl Node {
                 }
                 Ok((reply, stream)) => {
                     request.avoid.push(reply.node.clone());
-                    async { self.receive_image(image, self.reach_peer(reply, stream).await?).await }
-                        .await
+                    async {
+                        self.receive_image(image, self.peers.connect(reply, stream).await?).await
+                    }
+                    .await
                 }
                 Err(error) => {
                     tokio::time::sleep(FAILURE_PAUSE).await;
@@ -94,28 +97,28 @@ impl Node {
     /// `true` if this node is a manager that names the results of the builds it gives to builders.
     /// Below format level 4, the builders do that themselves.
     pub fn names_delegated_builds(&self) -> bool {
-        matches!(self.standing_now(), Standing::Manager(cluster)
-            if cluster.snapshot().format_level() >= limits::IMAGE_TRUST_LEVEL)
+        let state = self.cluster.cluster_state();
+        state.is_some_and(|state| state.format_level() >= limits::IMAGE_TRUST_LEVEL)
     }
 
     /// Fetches the image with this ID from the node that has built it for this manager.
     pub async fn fetch_from_builder(&self, builder: NodeId, id: &str) -> io::Result<()> {
         let node = wire::bytes_of(builder.0);
         let request = PeerRequest { image: id.to_owned(), node, ..PeerRequest::default() };
-        let _turn = self.images.turn(id).await;
+        let _turn = self.turn(id).await;
         if self.has_sound_image(id).await.map_err(io::Error::other)? {
             return Ok(());
         }
-        let (reply, stream) = self.ask_for_peer(None, &request).await?;
-        self.receive_image(id, self.reach_peer(reply, stream).await?).await
+        let (reply, stream) = self.peers.request(None, &request).await?;
+        self.receive_image(id, self.peers.connect(reply, stream).await?).await
     }
 
     /// Has a keeper of the image `id` read its copy, and succeeds if that is intact.
-    pub(super) async fn verify_copy_on(&self, keeper: NodeId, id: &str) -> io::Result<()> {
+    pub(crate) async fn verify_copy_on(&self, keeper: NodeId, id: &str) -> io::Result<()> {
         let node = wire::bytes_of(keeper.0);
         let request = PeerRequest { image: id.to_owned(), node, ..PeerRequest::default() };
-        let (reply, stream) = self.ask_for_peer(None, &request).await?;
-        let mut link = self.reach_peer(reply, stream).await?;
+        let (reply, stream) = self.peers.request(None, &request).await?;
+        let mut link = self.peers.connect(reply, stream).await?;
         let verified = async {
             read_result::<ImageOffer>(&mut link.stream).await?;
             link.stream.write_u32(VERIFY).await?;
@@ -127,27 +130,26 @@ impl Node {
 
     async fn receive_image(&self, image: &str, mut link: PeerLink) -> io::Result<()> {
         let offer = timeout(OFFER_MAX, read_result::<ImageOffer>(&mut link.stream)).await??;
-        let (link, count) = (Arc::new(Mutex::new(link)), &self.images.received_bytes);
+        let (link, count) = (Arc::new(Mutex::new(link)), &self.received_bytes);
         let fetch = |layer: usize| ask_for_layer(Arc::clone(&link), layer, Arc::clone(count));
         let was_pulled = offer.digests.iter().any(|pinned| !pinned.ends_with(&offer.id));
         let offer = narrowed(offer, image)?;
         // Without a digest it would pass for a built image, which any node may ask for.
         if was_pulled && offer.digests.is_empty() && offer.id != image {
-            let noted =
-                self.images.ledger.change(|ledger| _ = ledger.pulled.insert(offer.id.clone()));
+            let noted = self.ledger.change(|ledger| _ = ledger.pulled.insert(offer.id.clone()));
             noted.await.map_err(io::Error::other)?;
         }
         self.runtime.take_image(offer, fetch).await.map_err(io::Error::other)?;
         tracing::info!(image, "image fetched from another node");
         // Before the link ends: the next node in line then fetches from this one.
-        if let Err(fault) = self.report_image(Report::Fetched(image.to_owned())).await {
+        if let Err(fault) = self.cluster.report_image(Report::Fetched(image.to_owned())).await {
             tracing::debug!(image, %fault, "the leader learns of the copy later");
         }
         Ok(())
     }
 
     /// Serves a node that the leader has allowed this image.
-    pub(crate) async fn send_image(&self, image: &str, stream: &mut PeerStream) -> io::Result<()> {
+    pub async fn send_image(&self, image: &str, stream: &mut PeerStream) -> io::Result<()> {
         let offer = send_result(stream, self.make_offer(image)).await?;
         while let (Ok(layer), Ok(offer)) = (timeout(WAIT_MAX, stream.read_u32()).await?, &offer) {
             if layer == VERIFY {
@@ -158,7 +160,7 @@ impl Node {
             while let Some(piece) = pieces.next().await.transpose()? {
                 if !piece.is_empty() {
                     send(stream, &piece).await?;
-                    self.images.sent_bytes.fetch_add(piece.len() as u64, Ordering::Relaxed);
+                    self.sent_bytes.fetch_add(piece.len() as u64, Ordering::Relaxed);
                 }
             }
             send(stream, &[]).await?;
@@ -168,7 +170,7 @@ impl Node {
 
     async fn make_offer(&self, image: &str) -> Result<ImageOffer, RuntimeError> {
         let may_send = |found: &ImageRecord| match found.id == image {
-            true => self.images.is_shared(found),
+            true => self.is_shared(found),
             // The receiver takes a tag on this node's authority.
             false => image.contains('@') || !self.is_copy_from_worker(found),
         };

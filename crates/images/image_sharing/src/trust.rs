@@ -11,10 +11,10 @@ use interfaces::runtime::{ImageRecord, RegistryAuth, Runtime, RuntimeError};
 use tokio::time::{Instant, timeout};
 use types::{ImageName, SharedImage};
 
-use super::{REGISTRY_MAX, is_of_registry};
-use crate::{Node, Standing};
+use crate::ImageSharing;
+use crate::{REGISTRY_MAX, is_of_registry};
 
-impl Node {
+impl ImageSharing {
     /// The cluster's record for a reference, if a manager's authority is behind it.
     pub fn trusted_image(&self, reference: &str) -> Option<SharedImage> {
         self.shared_image(reference).filter(|record| !record.is_from_worker())
@@ -34,25 +34,25 @@ impl Node {
     pub async fn worker_image_warning(&self, reference: &str) -> Option<String> {
         let record = self.shared_image(reference)?;
         let image = self.runtime.find_image(reference).await.ok()??;
-        let worker = match self.standing_now() {
-            Standing::Manager(cluster) => cluster.snapshot().node_name(record.node),
-            _ => record.node.to_string(),
+        let worker = match self.cluster.cluster_state() {
+            Some(state) => state.node_name(record.node),
+            None => record.node.to_string(),
         };
         self.is_copy_from_worker(&image)
             .then(|| format!("image {reference} comes from worker {worker}"))
     }
 
     /// `true` if the image has this whole name here only because a record of the cluster said so.
-    pub(super) fn has_name_from_peer(&self, image: &ImageRecord, name: &str) -> bool {
+    pub(crate) fn has_name_from_peer(&self, image: &ImageRecord, name: &str) -> bool {
         let key = (name.to_owned(), image.id.clone());
-        !is_of_registry(image) && self.images.ledger.read().is_copy(&key)
+        !is_of_registry(image) && self.ledger.read().is_copy(&key)
     }
 
     /// `true` if the image came here under a worker's name, and nobody else vouches for it: not a
     /// registry, a manager, or a user of this node.
-    pub(super) fn is_copy_from_worker(&self, image: &ImageRecord) -> bool {
-        let ledger = self.images.ledger.read();
-        let table = self.images.table.borrow();
+    pub(crate) fn is_copy_from_worker(&self, image: &ImageRecord) -> bool {
+        let ledger = self.ledger.read();
+        let table = self.table.borrow();
         let all = table.iter().flat_map(|table| table.records.values());
         let records: Vec<&SharedImage> = all.filter(|record| record.id == image.id).collect();
         let is_from_worker = ledger.from_workers.contains(&image.id)
@@ -64,10 +64,10 @@ impl Node {
     }
 
     /// Takes the tag from a copy of a worker's image, so that the caller asks the registry next.
-    pub(super) async fn untag_copy_from_worker(&self, reference: &str) -> Result<(), RuntimeError> {
+    pub(crate) async fn untag_copy_from_worker(&self, reference: &str) -> Result<(), RuntimeError> {
         let tag = ImageName::parse(reference).ok().and_then(|name| name.tagged());
         // Without a table, the record may still be in force.
-        let Some(tag) = tag.filter(|_| self.images.table.borrow().is_some()) else { return Ok(()) };
+        let Some(tag) = tag.filter(|_| self.table.borrow().is_some()) else { return Ok(()) };
         match self.runtime.find_image(&tag).await? {
             Some(image)
                 if self.has_name_from_peer(&image, &tag) && self.is_copy_from_worker(&image) =>
@@ -79,7 +79,7 @@ impl Node {
     }
 
     /// `true` if this node has the image, and none of its layers is known to differ from it.
-    pub(super) async fn has_sound_image(&self, reference: &str) -> Result<bool, RuntimeError> {
+    pub(crate) async fn has_sound_image(&self, reference: &str) -> Result<bool, RuntimeError> {
         match self.runtime.has_unverified_layer(reference).await {
             Err(RuntimeError::ImageMissing { .. }) => Ok(false),
             checked => checked.map(|is_unverified| !is_unverified),
@@ -89,21 +89,21 @@ impl Node {
     /// Checks an image that an earlier release may have accepted from another node unverified, and
     /// fetches it again if it differs. The outcome is remembered, because this runs before every
     /// use.
-    pub(super) async fn replace_unverified(&self, reference: &str, login: Option<RegistryAuth>) {
+    pub(crate) async fn replace_unverified(&self, reference: &str, login: Option<RegistryAuth>) {
         let Ok(Some(image)) = self.runtime.find_image(reference).await else { return };
         let name = ImageName::parse(reference).ok().and_then(|name| name.pinned());
         let pinned = name.filter(|pinned| !pinned.ends_with(&image.id));
         let key = pinned.clone().unwrap_or_else(|| image.id.clone());
         // Whoever comes second waits here, so that it doesn't use the image meanwhile.
-        let _turn = self.images.turn(&format!("check {key}")).await;
-        if !self.images.checks.lock().await.is_due(&key) {
+        let _turn = self.turn(&format!("check {key}")).await;
+        if !self.checks.lock().await.is_due(&key) {
             return;
         }
         let mut is_settled = self.replace_layers(&image, login.clone()).await;
         if let Some(pinned) = &pinned {
             is_settled &= self.replace_if_forged(pinned, &image.id, login).await;
         }
-        self.images.checks.lock().await.note(key, is_settled);
+        self.checks.lock().await.note(key, is_settled);
     }
 
     /// `false` if the image keeps an unverified layer. It then stays in use: most such layers were
@@ -144,7 +144,7 @@ impl Node {
 
 /// When each image or digest is to be checked again; `None`: not while the daemon runs.
 #[derive(Default)]
-pub(super) struct Checks(BTreeMap<String, Option<Instant>>);
+pub(crate) struct Checks(BTreeMap<String, Option<Instant>>);
 
 impl Checks {
     fn is_due(&self, key: &str) -> bool {

@@ -5,6 +5,7 @@
 //! it says, and not any more once its task leaves; a container starts once its names are served.
 
 mod api;
+mod attach;
 mod connect;
 mod encryption;
 mod endpoint;
@@ -38,6 +39,7 @@ use types::{
 };
 
 pub use api::{KnownNetwork, NetworkContainer, NetworkFilter, NetworkView};
+pub use attach::{NetworkAttacher, NetworkManagers};
 pub use connect::Wishes;
 pub use datapath::{PortRequest, TunnelTo};
 pub use endpoint::{Endpoint, Target};

@@ -1,8 +1,7 @@
-//! Events of this node: of its containers, images, networks and volumes.
+//! The event log of this node, which `docker events` reads.
 //!
-//! Owns: their order, their times and a short history.
-//! Does not know: filters, the cluster's events.
-//! Invariant: no time repeats, and a reader misses none: one that falls behind is cut off.
+//! Containers, images, networks, volumes and builds all publish here. Timestamps never repeat, and a
+//! reader never misses an event: one that falls too far behind is disconnected instead.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -15,9 +14,7 @@ use runtime::{ContainerEvent, ContainerFacts, RuntimeEvent};
 use tokio::sync::broadcast;
 use types::{Labels, container_id_of};
 
-use crate::{Standalone, locked};
-
-type Attributes<'a> = &'a [(&'a str, &'a str)];
+pub type Attributes<'a> = &'a [(&'a str, &'a str)];
 
 /// The event bus of a node. Clones share it.
 #[derive(Clone)]
@@ -35,7 +32,7 @@ impl Default for Events {
 impl Events {
     /// The history, and all events after it.
     pub fn follow(&self) -> (Vec<Event>, impl Stream<Item = Event> + use<>) {
-        let history = locked(&self.history);
+        let history = self.history.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let coming = futures::stream::unfold(self.readers.subscribe(), |mut events| async {
             Some((Arc::unwrap_or_clone(events.recv().await.ok()?), events))
         });
@@ -46,7 +43,7 @@ impl Events {
     pub fn emit(&self, kind: &str, action: &str, id: &str, attributes: Attributes<'_>) {
         let owned = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
         let actor = Actor { id: id.to_owned(), attributes: attributes.iter().map(owned).collect() };
-        let mut history = locked(&self.history);
+        let mut history = self.history.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
         let time_nano = (now as u64).max(history.back().map_or(0, |last| last.time_nano + 1));
         let event = Arc::new(Event {
@@ -77,19 +74,20 @@ impl Events {
         self.labelled(&facts.id, action, &facts.labels, &[&own, more].concat());
     }
 
-    pub(crate) fn standalone(&self, container: &Standalone, action: &str, more: Attributes<'_>) {
-        let settings = container.settings();
-        let own = [("image", settings.config.image.as_str()), ("name", &settings.name)];
-        self.labelled(&container.id, action, &settings.config.labels, &[&own, more].concat());
-    }
-
-    fn labelled(&self, id: &str, action: &str, labels: &Labels, more: Attributes<'_>) {
+    /// Emits an event of a container that the runtime may not know yet, or any more.
+    pub fn labelled(&self, id: &str, action: &str, labels: &Labels, more: Attributes<'_>) {
         let labels = labels.iter().map(|(key, value)| (key.as_str(), value.as_str()));
         let all: Vec<(&str, &str)> = labels.chain(more.iter().copied()).collect();
         self.emit("container", action, &container_id_of(id), &all);
     }
 
-    pub(crate) fn of_runtime(&self, event: RuntimeEvent) {
+    /// Publishes the runtime's own events from now on.
+    pub fn subscribe_to(&self, runtime: &runtime::ContainerRuntime) {
+        let events = self.clone();
+        runtime.on_event(move |event| events.of_runtime(event));
+    }
+
+    fn of_runtime(&self, event: RuntimeEvent) {
         let volume = |action, name: &str| self.emit("volume", action, name, &[("driver", "local")]);
         match event {
             RuntimeEvent::VolumeCreated(name) => volume("create", &name),

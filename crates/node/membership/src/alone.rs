@@ -13,7 +13,7 @@ use manager::ClusterApi;
 use pki::NodeTls;
 use types::{ErrorCode, Fault, NodeId};
 
-use super::{FirstManager, InitOptions, Node, internal, lock, stop_member};
+use super::{FirstManager, InitOptions, Membership, internal, lock, stop_member};
 use crate::address;
 use crate::settings::Settings;
 
@@ -22,7 +22,7 @@ const LEADER_MAX: Duration = Duration::from_secs(10);
 /// Listen address that the command line sends when the user names no other.
 const LISTEN_DEFAULT: &str = "0.0.0.0:2377";
 
-impl Node {
+impl Membership {
     /// Makes this node the only manager of the cluster that it is part of.
     pub(super) async fn go_on_alone(
         self: &Arc<Self>,
@@ -48,7 +48,7 @@ impl Node {
         if let Some(member) = active.member.take() {
             stop_member(member).await;
         }
-        let raft_id = store::fresh_raft_id(self.id_source().mint().as_u128() as u64);
+        let raft_id = store::fresh_raft_id(self.parts.ids.mint().as_u128() as u64);
         let parts = self.manager_parts(&settings, &tls, raft_id);
         let reformed = wiring::reform(parts).await;
         let settings = if reformed.is_ok() { settings } else { known };

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::IdSource;
 use bytes::{Buf, BufMut, Bytes};
 use interfaces::store::Store as _;
 use pki::{Connector, ExpectedPeer, NodeKey, NodeTls, RootCa, Subject, wall_now};

@@ -10,12 +10,13 @@ use std::sync::{Arc, OnceLock};
 use agent::Call;
 use futures::future::BoxFuture;
 use manager::Answerer as ForwardAnswerer;
+use peers::protocol::PeerAnswerer;
 use pki::{ExpectedPeer, NodeTls};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::Node;
+use crate::Membership;
 
 /// A connection to a manager, which asks on it.
 pub type Connection = interfaces::peers::PeerStream;
@@ -27,11 +28,38 @@ pub type CallAnswerer = Box<dyn Fn(Connection) -> BoxFuture<'static, ()> + Send 
 #[derive(Clone, Default)]
 pub(crate) struct Answerers(Arc<OnceLock<(CallAnswerer, ForwardAnswerer)>>);
 
-impl Node {
+impl Membership {
     /// Says who answers managers: what they ask about this node's containers, and the requests of
     /// clients that they forward to this node, because its manager leads.
     pub fn answer_managers(&self, calls: CallAnswerer, forwarded: ForwardAnswerer) {
         let _ = self.answerers.0.set((calls, forwarded));
+    }
+
+    /// Routes the streams that other nodes open to image sharing or to the volume workers.
+    pub(crate) fn peer_answerer(self: &Arc<Self>) -> PeerAnswerer {
+        let membership = Arc::downgrade(self);
+        Arc::new(move |call, stream| {
+            let membership = membership.upgrade();
+            Box::pin(async move {
+                if let Some(membership) = membership
+                    && let Err(error) = membership.serve_peer(call, stream).await
+                {
+                    tracing::debug!(%error, "the stream of another node has ended");
+                }
+            })
+        })
+    }
+
+    async fn serve_peer(
+        &self,
+        call: wire::v1::PeerCall,
+        stream: Connection,
+    ) -> std::io::Result<()> {
+        let (from, mut link) = self.parts.peers.accept(&call, stream).await?;
+        match call.image.is_empty() {
+            true => self.parts.volumes.accept_stream(from, link.stream),
+            false => self.parts.image_sharing.send_image(&call.image, &mut link.stream).await,
+        }
     }
 }
 
@@ -53,7 +81,7 @@ impl Answerers {
     pub(crate) fn of_member(
         &self,
         tls: &Arc<NodeTls>,
-        peers: manager::peers::PeerAnswerer,
+        peers: PeerAnswerer,
     ) -> Result<mpsc::Sender<Call>, pki::TlsError> {
         let connector = pki::connector_for(tls, ExpectedPeer::default(), manager::CALL_PROTOCOL)?;
         let (calls, mut wanted) = mpsc::channel::<Call>(WAITING_MAX);

@@ -12,7 +12,6 @@ use super::{Active, Member};
 use crate::settings::SwarmDir;
 use crate::{address, udp_ports};
 
-pub(super) const NO_MEMBER: &str = "This node is not part of a swarm";
 const CLUSTER_EXISTS: &str = "This node is already part of a swarm. Use \"shoal swarm leave\" to \
                               leave this swarm and join another one.";
 

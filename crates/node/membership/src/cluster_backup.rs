@@ -13,19 +13,19 @@ use types::{ClusterBackup, DataKind, ErrorCode, Fault, limits};
 
 use self::files::Files;
 use crate::restore::parse_key;
-use crate::{Node, Standing, export_cluster};
+use crate::{Membership, Standing, export_cluster};
 
 const LOOK_PERIOD: Duration = Duration::from_secs(2);
 const UNRECORDED_PAUSE: Duration = Duration::from_secs(300);
 /// A share that does not respond would block for ever.
 const TARGET_LIMIT: Duration = Duration::from_secs(1_800);
 
-impl Node {
+impl Membership {
     /// Runs for as long as the node is a member.
     pub(crate) async fn keep_cluster_backups(&self) {
         loop {
             tokio::time::sleep(LOOK_PERIOD).await;
-            let Standing::Manager(cluster) = self.standing_now() else { continue };
+            let Standing::Manager(cluster) = self.status.standing_now() else { continue };
             let now = cluster.now();
             let backup = cluster.snapshot().cluster().and_then(|known| known.backup.clone());
             let is_due = |backup: &ClusterBackup| backup.next(now).is_some_and(|next| next <= now);

@@ -6,75 +6,33 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::time::Duration;
 
 use base::chain;
-use interfaces::runtime::Runtime as _;
-use tokio::sync::watch;
-use tokio::task::JoinHandle;
-use types::DataPath;
+use types::{DataPath, NodeDescription};
 
-use super::Node;
+use super::Membership;
 use crate::address::interfaces;
 use crate::settings::Settings;
 
-impl Node {
-    /// Begins what keeps the node's network as it should be; it ends when told so.
-    pub fn keep_networks(&self) -> (watch::Sender<bool>, JoinHandle<()>) {
-        let (stop, stopped) = watch::channel(false);
-        let (network, conditions) = (self.network.clone(), self.conditions.clone());
-        let keeping = tokio::spawn(async move {
-            let path = network.path().clone();
-            let until = || {
-                let mut stopped = stopped.clone();
-                async move { drop(stopped.wait_for(|stop| *stop).await) }
-            };
-            tokio::join!(
-                network.clone().keep(conditions, stopped.clone()),
-                network.suspect(until()),
-                network.keep_encryption(until()),
-                path.run(until()),
-                path.watch_peers(until()),
-            );
+impl Membership {
+    /// Publishes a new description of this node, adding the current data path and trusted CAs.
+    pub async fn update_description(&self, mut new: NodeDescription) {
+        self.follow_address().await;
+        new.data_path = self.data_path().await;
+        self.description.send_if_modified(|known| {
+            new.trust.clone_from(&known.trust);
+            let changed = *known != new;
+            if changed {
+                *known = new;
+            }
+            changed
         });
-        (stop, keeping)
-    }
-
-    /// Keeps the description true: what is to be said of images and of the data path.
-    pub async fn keep_described(self: Arc<Self>) {
-        loop {
-            let images = self.runtime.list_images().await.unwrap_or_default();
-            let mut references: Vec<String> = images
-                .into_iter()
-                .flat_map(|image| {
-                    let id = self.images.is_shared(&image).then_some(image.id);
-                    image.references.into_iter().chain(image.digests).chain(id)
-                })
-                .collect();
-            references.sort();
-            references.dedup();
-            let devices = self.runtime.devices().await;
-            let mut new = self.machine.description(&self.options, references, devices);
-            self.follow_address().await;
-            new.data_path = self.data_path().await;
-            self.description.send_if_modified(|known| {
-                new.trust.clone_from(&known.trust);
-                let changed = *known != new;
-                if changed {
-                    *known = new;
-                }
-                changed
-            });
-            // At once when the peers of encrypted networks wait for it.
-            let _ = tokio::time::timeout(DESCRIBE_PERIOD, self.network.news()).await;
-        }
     }
 
     /// Before the agent begins: where VXLAN packets come from, and what there is to say of it.
     pub(super) async fn begin_data_path(&self, settings: &Settings) {
         let address = settings.data_path.now(&interfaces(), None);
-        if let Err(error) = self.network.set_address(Some(address)).await {
+        if let Err(error) = self.network().set_address(Some(address)).await {
             tracing::warn!(error = %chain(&error), "the data path has no address yet");
         }
         let path = self.data_path().await;
@@ -92,14 +50,14 @@ impl Node {
 
     /// The host may have another address by now, where its user named none.
     pub(super) async fn follow_address(&self) {
-        let (settings, before) = (self.member_settings().await, self.network.address());
+        let (settings, before) = (self.member_settings().await, self.network().address());
         let (Some(settings), Some(before)) = (settings, before) else { return };
         let address = settings.data_path.now(&interfaces(), Some(before));
         if address == before {
             return;
         }
         tracing::info!(%before, %address, "the data path has another address");
-        if let Err(error) = self.network.set_address(Some(address)).await {
+        if let Err(error) = self.network().set_address(Some(address)).await {
             tracing::warn!(error = %chain(&error), "the data path does not have its address yet");
         }
     }
@@ -111,7 +69,7 @@ impl Node {
             managers.iter().filter_map(|text| text.parse().ok()).collect();
         let own = settings.advertise;
         all.extend([own, SocketAddr::new(own.ip(), settings.listen.port())]);
-        match self.network.set_managers(all).await {
+        match self.network().set_managers(all).await {
             Ok(()) => true,
             Err(error) => {
                 let error = chain(&error);
@@ -131,7 +89,7 @@ impl Node {
 
     /// Surveys this node's data path; if that fails, the last description stays.
     pub(super) async fn data_path(&self) -> DataPath {
-        match self.network.survey().await {
+        match self.network().survey().await {
             Ok(path) => path,
             Err(error) => {
                 tracing::warn!(error = %chain(&error), "the data path is not described");
@@ -140,6 +98,3 @@ impl Node {
         }
     }
 }
-
-/// How often images are looked at for the node's description.
-const DESCRIBE_PERIOD: Duration = Duration::from_secs(5);

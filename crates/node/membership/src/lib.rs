@@ -1,8 +1,8 @@
-//! This node's membership: none, worker or manager, and the way between them.
+//! This node's membership in a cluster: init, join, leave, restore and certificate renewal.
 //!
-//! Owns: init, join, leave, promotion, demotion and renewal, and what runs because of them.
-//! Does not know: services or tasks. Invariant: one change of membership at a time; what runs
-//! follows from the files on disk, so that a start after a crash continues.
+//! [`Membership`] starts and stops the agent, the manager and the background tasks that run only in a
+//! cluster. It makes one change at a time. The files on disk decide what runs, so a daemon that
+//! restarts after a crash continues where the last one stopped.
 
 mod address;
 mod alone;
@@ -11,39 +11,35 @@ mod callers;
 mod calls;
 mod checks;
 mod cluster_backup;
+mod cluster_link;
 mod data_path;
-mod describe;
 mod found;
-mod guests;
-mod images;
-mod join;
+mod leader_calls;
 mod lock;
-mod own_networks;
-mod peers;
 mod renewal;
 mod requests;
 mod restore;
 mod room;
 mod settings;
-mod standalone;
-mod standing;
+mod status;
 mod strayed;
 mod teardown;
 mod udp_ports;
-mod volumes;
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use agent::{AgentHandle, GrpcDialer, TaskDb};
 use anyhow::{Context, Result};
-use base::IdSource;
 use clock::SystemClock;
+use image_sharing::ImageSharing;
 use interfaces::Clock;
+use interfaces::SharedIds;
 use interfaces::store::Store;
-use node_network::NodeNetwork;
+use node_network::{NetworkAttacher, NodeNetwork};
+use node_volumes::VolumeService;
+use peers::Peers;
 use pki::files::StoredIdentity;
 use pki::{JoinToken, NodeKey, NodeTls};
 use runtime::ContainerRuntime;
@@ -57,64 +53,52 @@ use types::{
 use wire::v1;
 use wiring::{ManagerPart, Parts};
 
-pub use backup::Snapshots;
 pub use calls::{CallAnswerer, Connection};
 pub use cluster_backup::{fetch_cluster_backup, schedule_cluster_backup};
-pub use describe::Machine;
-pub use images::REGISTRY_MAX;
-pub use manager::ClusterApi;
-pub use node_volumes::list_backups;
 pub use requests::{FirstManager, InitOptions, JoinOptions, JoinedNode};
 pub use restore::export_cluster;
 pub use settings::SwarmDir;
-pub use standing::{Facts, Standing};
+pub use status::{Standing, StatusWatch};
 
 use calls::Answerers;
 use checks::{check_free, check_joined_ports, check_leave, with_ports};
 use found::InitPlan;
 use renewal::keep_membership;
 use settings::Settings;
-use standing::PublishedStanding;
 
 /// How long init and join wait for the managers to agree.
 const AGREEMENT_MAX: Duration = Duration::from_secs(20);
 
-/// Options that a node is started with.
+/// The daemon's settings that a membership needs.
 #[derive(Clone, Debug)]
-pub struct Options {
-    /// Of the daemon's data directory.
-    pub id: String,
+pub struct MembershipOptions {
     pub data_dir: PathBuf,
     pub hostname: String,
-    pub labels: types::Labels,
-    /// Generic resources of the node: those besides processors and memory.
-    pub resources: types::GenericResources,
     pub raft_timing: store::Timing,
-    /// Where this node's metrics are served, for those who ask.
-    pub metrics_addr: Option<SocketAddr>,
-    /// Of this program.
-    pub commit: &'static str,
 }
 
-/// This node.
-pub struct Node {
-    pub options: Options,
-    pub machine: Machine,
+/// The parts of the node that take on more work while it is in a cluster.
+pub struct MemberParts {
     pub runtime: ContainerRuntime,
-    network: NodeNetwork,
+    pub networks: Arc<NetworkAttacher>,
+    pub image_sharing: Arc<ImageSharing>,
+    pub volumes: Arc<VolumeService>,
+    pub peers: Arc<Peers>,
+    pub ids: SharedIds,
+    /// The problems that this node reports to the managers.
+    pub conditions: watch::Sender<Vec<Condition>>,
+}
+
+/// Moves this node between being outside a cluster, a worker and a manager.
+pub struct Membership {
+    options: MembershipOptions,
+    parts: MemberParts,
+    status: Arc<StatusWatch>,
     dir: SwarmDir,
-    ids: std::sync::Mutex<IdSource>,
     clock: SystemClock,
     description: watch::Sender<NodeDescription>,
-    conditions: watch::Sender<Vec<Condition>>,
     active: Mutex<Active>,
-    shown: watch::Sender<PublishedStanding>,
     answerers: Answerers,
-    turns: standalone::Turns,
-    /// One request for addresses at a time: side by side they would all be offered the same.
-    admitting: Mutex<()>,
-    images: images::Images,
-    peers: peers::Peers,
 }
 
 /// Running membership of this node, if there is one, and the error or lock that keeps it from
@@ -154,51 +138,31 @@ struct Member {
     agent: AgentHandle,
     agent_task: JoinHandle<()>,
     stop_agent: watch::Sender<bool>,
-    keeper: JoinHandle<()>,
+    background: JoinHandle<()>,
 }
 
-impl Node {
+impl Membership {
     #[must_use]
     pub fn new(
-        options: Options,
-        ids: IdSource,
-        runtime: ContainerRuntime,
-        network: NodeNetwork,
+        options: MembershipOptions,
+        parts: MemberParts,
+        status: Arc<StatusWatch>,
+        description: NodeDescription,
     ) -> Self {
-        let machine = Machine::read();
-        let description = machine.description(&options, Vec::new(), Vec::new());
         Self {
             dir: SwarmDir::new(&options.data_dir),
-            images: images::Images::open(&options.data_dir),
-            peers: peers::Peers::default(),
             options,
-            machine,
-            runtime,
-            network,
-            ids: std::sync::Mutex::new(ids),
+            parts,
+            status,
             clock: SystemClock::new(),
             description: watch::Sender::new(description),
-            conditions: watch::Sender::new(Vec::new()),
-            active: Mutex::new(Active::default()),
-            shown: watch::Sender::new(PublishedStanding::BEGINS),
+            active: Mutex::default(),
             answerers: Answerers::default(),
-            turns: standalone::Turns::default(),
-            admitting: Mutex::default(),
         }
     }
 
-    pub fn now(&self) -> base::Timestamp {
-        self.clock.now()
-    }
-
-    pub fn network(&self) -> &NodeNetwork {
-        &self.network
-    }
-
-    /// A source of identities of its own for each caller.
-    pub fn id_source(&self) -> IdSource {
-        let mut ids = self.ids.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        IdSource::new(ids.mint().as_u128())
+    fn network(&self) -> &NodeNetwork {
+        self.parts.networks.network()
     }
 
     /// Continues what the disk says this node is.
@@ -249,7 +213,7 @@ impl Node {
             Some(raft_id) => raft_id,
             None => {
                 let address = settings.advertise.to_string();
-                join::join_managers(tls, &settings.remotes, &address)
+                leader_calls::join_managers(tls, &settings.remotes, &address)
                     .await
                     .context("the managers do not take this node")?
             }
@@ -282,8 +246,8 @@ impl Node {
             listen: settings.listen,
             advertise: settings.advertise,
             tls: Arc::clone(tls),
-            ids: self.id_source(),
-            conditions: self.conditions.clone(),
+            ids: self.parts.ids.fork(),
+            conditions: self.parts.conditions.clone(),
             answerer: self.answerers.forwarded(),
             peer_answerer: self.peer_answerer(),
         }
@@ -300,35 +264,36 @@ impl Node {
         let options = wiring::AgentOptions {
             node: NodeId(tls.identity().node),
             hostname: self.options.hostname.clone(),
-            runtime: self.runtime.clone(),
-            network: self.network.clone(),
+            runtime: self.parts.runtime.clone(),
+            network: self.network().clone(),
             clock: self.clock,
             dialer: GrpcDialer::new(Arc::clone(&tls)),
             db: Arc::new(TaskDb::open(&self.dir.tasks())?),
-            ids: self.id_source(),
+            ids: self.parts.ids.fork(),
             managers: settings.remotes.clone(),
             description: self.description.subscribe(),
-            conditions: self.conditions.subscribe(),
-            paths: self.network.path_links(),
+            conditions: self.parts.conditions.subscribe(),
+            paths: self.network().path_links(),
             calls: self.answerers.of_member(&tls, self.peer_answerer())?,
-            images: Some(self.image_links()),
+            images: Some(self.parts.image_sharing.agent_links()),
         };
         let (agent, handle) = wiring::agent(options, stopped)?;
         let managers = handle.orders.borrow().managers.clone();
         self.guard(&settings, &managers).await;
         let agent_task = tokio::spawn(agent);
-        let (node, orders) = (Arc::clone(self), handle.orders.clone());
-        let volumes = self.keep_volumes(NodeId(tls.identity().node), handle.volumes.clone());
-        let keeper = tokio::spawn(async move {
+        let this = Arc::clone(self);
+        let orders = handle.orders.clone();
+        let volumes = self.parts.volumes.run(NodeId(tls.identity().node), handle.volumes.clone());
+        let background = tokio::spawn(async move {
             tokio::join!(
-                keep_membership(Arc::clone(&node), orders),
-                node.keep_guests(),
-                node.keep_images(),
-                node.keep_cluster_backups(),
+                keep_membership(Arc::clone(&this), orders),
+                this.parts.networks.keep_guests(),
+                this.parts.image_sharing.run(),
+                this.keep_cluster_backups(),
                 volumes
             );
         });
-        Ok(Member { settings, tls, manager, agent: handle, agent_task, stop_agent, keeper })
+        Ok(Member { settings, tls, manager, agent: handle, agent_task, stop_agent, background })
     }
 
     /// Makes this node the first manager of a new cluster.
@@ -343,10 +308,10 @@ impl Node {
         let (listen, advertise) = (&request.listen_addr, &request.advertise_addr);
         let addresses = address::read(listen, advertise, &request.data_path_addr)?;
         let advertise = addresses.advertise;
-        let plan = InitPlan::new(&request, self.id_source(), self.clock.now())?;
+        let plan = InitPlan::new(&request, self.parts.ids.fork(), self.clock.now())?;
         let settings = Settings::new(addresses, vec![advertise.to_string()]);
         plan.check_ports().await?;
-        self.dir.begin(self.now()).map_err(|error| internal(&error))?;
+        self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
         active.begins();
         match self.found(&plan, settings).await {
             Ok(member) => active.member = Some(member),
@@ -447,12 +412,17 @@ impl Node {
         let remotes = with_ports(&request.remotes)?;
         let (listen, advertise) = (&request.listen_addr, &request.advertise_addr);
         let addresses = address::read(listen, advertise, &request.data_path_addr)?;
-        check_joined_ports(&join::udp_ports(&token, &remotes).await?).await?;
-        self.dir.begin(self.now()).map_err(|error| internal(&error))?;
+        check_joined_ports(&leader_calls::udp_ports(&token, &remotes).await?).await?;
+        self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
         let key = NodeKey::generate().map_err(|error| internal(&error.into()))?;
-        let issued =
-            join::issue(&token, &remotes, &key, request.availability, &self.options.hostname)
-                .await?;
+        let issued = leader_calls::issue(
+            &token,
+            &remotes,
+            &key,
+            request.availability,
+            &self.options.hostname,
+        )
+        .await?;
         let managers = issued.managers.clone();
         let settings = Settings::new(addresses, managers);
         let joined = JoinedNode {
@@ -494,7 +464,7 @@ impl Node {
     pub async fn leave(self: &Arc<Self>, force: bool) -> Result<(), Fault> {
         let mut active = self.change().await;
         if active.member.is_none() && active.error.is_none() && !active.locked {
-            return Err(Fault::new(ErrorCode::FailedPrecondition, checks::NO_MEMBER));
+            return Err(interfaces::membership::not_a_member());
         }
         if active.locked && !force {
             return Err(Fault::new(ErrorCode::FailedPrecondition, lock::LEAVES_LOCKED));
@@ -502,13 +472,13 @@ impl Node {
         active.member.as_ref().map_or(Ok(()), |member| check_leave(member, force))?;
         let permit = checks::check_log(&self.dir, force)?;
         if let Some(member) = &active.member {
-            self.sync_volumes_before_stop().await;
-            member.keeper.abort();
-            self.release_guests().await;
+            self.parts.volumes.sync_volumes_before_stop().await;
+            member.background.abort();
+            self.parts.networks.release_guests().await;
             if member.manager.is_some() {
                 // Best effort: the others may be away, which is why it is forced.
                 let others = member.settings.remotes.clone();
-                let leaving = join::leave_managers(&member.tls, &others);
+                let leaving = leader_calls::leave_managers(&member.tls, &others);
                 let _ = tokio::time::timeout(Duration::from_secs(5), leaving).await;
             }
         }
@@ -517,7 +487,7 @@ impl Node {
             stop_member(member).await;
         }
         (active.error, active.locked) = (None, false);
-        self.images.table.send_replace(None);
+        self.parts.image_sharing.forget_cluster();
         let graces = self.stop_graces();
         // The file that makes this node a member goes first.
         self.dir.clear(permit).map_err(|error| internal(&error))?;
@@ -567,7 +537,7 @@ impl Node {
 }
 
 async fn stop_member(member: Member) {
-    member.keeper.abort();
+    member.background.abort();
     member.stop_agent.send_replace(true);
     let _ = member.agent_task.await;
     if let Some(manager) = member.manager {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use pki::{DataKeyError, FilesError, UnlockKey};
 use types::{ErrorCode, Fault};
 
-use super::{Node, internal};
+use super::{Membership, internal};
 
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please \
                       use \"shoal swarm unlock\" to unlock it.";
@@ -31,7 +31,7 @@ pub(super) fn is_locked(error: &anyhow::Error) -> bool {
     })
 }
 
-impl Node {
+impl Membership {
     /// Opens this manager's keys, and starts what it is.
     ///
     /// # Errors
@@ -39,7 +39,7 @@ impl Node {
     pub async fn unlock(self: &Arc<Self>, key: &str) -> Result<(), Fault> {
         let active = self.change().await;
         if !active.locked {
-            let standing = self.standing_now();
+            let standing = self.status.standing_now();
             return Err(match standing {
                 super::Standing::Manager(_) => {
                     Fault::new(ErrorCode::Conflict, "swarm is not locked")

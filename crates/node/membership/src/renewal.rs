@@ -16,9 +16,9 @@ use types::{NodeId, NodeRole};
 use wire::v1::IssueResponse;
 
 use crate::strayed::StrayTimer;
-use crate::{Member, Node, join};
+use crate::{Member, Membership, leader_calls};
 
-impl Node {
+impl Membership {
     /// Gives a manager whose certificate nobody accepts any more one that it signs itself, as it
     /// has the authority's key: after months without power all managers may be in that place.
     async fn revive(&self) -> Result<()> {
@@ -58,7 +58,7 @@ impl Node {
             (Arc::clone(&member.tls), managers)
         };
         let key = NodeKey::generate()?;
-        let issued = join::renew(&tls, &managers, &key).await?;
+        let issued = leader_calls::renew(&tls, &managers, &key).await?;
         self.take(&tls, key, issued)?;
         tracing::info!(role = %tls.identity().role, "certificate renewed");
         let was_demoted = orders.role == Some(NodeRole::Worker);
@@ -89,9 +89,12 @@ impl Node {
 const LOOK_PERIOD: Duration = Duration::from_secs(10);
 
 /// Renews the certificate in time, and whenever the managers want another role.
-pub(super) async fn keep_membership(node: Arc<Node>, mut orders: watch::Receiver<NodeOrders>) {
+pub(super) async fn keep_membership(
+    node: Arc<Membership>,
+    mut orders: watch::Receiver<NodeOrders>,
+) {
     let mut failures: u32 = 0;
-    let mut ids = node.id_source();
+    let mut ids = node.parts.ids.fork();
     let mut jitter = move || ids.below(1_000_000) as f64 / 1_000_000.0;
     let mut share = jitter();
     let mut guarded = orders.borrow().managers.clone();

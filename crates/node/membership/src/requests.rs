@@ -46,7 +46,7 @@ pub struct JoinOptions {
     pub availability: Availability,
 }
 
-/// Node that has joined.
+/// Membership that has joined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JoinedNode {
     pub node: NodeId,

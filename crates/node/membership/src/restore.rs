@@ -9,16 +9,18 @@ use std::time::Duration;
 
 use agent::TaskDb;
 use anyhow::Result;
+use interfaces::Clock as _;
 use manager::ClusterApi;
 use pki::files::StoredIdentity;
 use pki::{DataKey, NodeKey, NodeTls, UnlockKey};
 use state::{Author, Change, ChangeSet, Snapshot, Stamp};
 use types::{Availability, ErrorCode, Fault, NodeId, NodeRole};
 
-use crate::checks::{NO_MEMBER, check_free, check_joined_ports, with_ports};
+use crate::checks::{check_free, check_joined_ports, with_ports};
 use crate::settings::Settings;
 use crate::{
-    AGREEMENT_MAX, JoinOptions, Member, Node, address, internal, join, lock, stop_member, too_late,
+    AGREEMENT_MAX, JoinOptions, Member, Membership, address, internal, leader_calls, lock,
+    stop_member, too_late,
 };
 
 /// For a manager to say who leads; those that are lost take all of it.
@@ -47,7 +49,7 @@ pub(crate) fn parse_key(text: &str) -> Result<DataKey, Fault> {
     Ok(key.to_data_key())
 }
 
-impl Node {
+impl Membership {
     /// Makes this node the only manager of the cluster in a file, whose key stands in place of the
     /// token. Returns `true` if the nodes know this manager's address.
     pub async fn restore(
@@ -76,7 +78,8 @@ impl Node {
             self.enter_state(&view, request.availability).map_err(|error| internal(&error))?;
         let tls = NodeTls::new(&identity.key, &identity.chain_pem, &identity.roots_pem)
             .map_err(|error| internal(&error.into()))?;
-        let probes = managers.iter().map(|address| join::leader_at(&tls, address, PROBE_MAX));
+        let probes =
+            managers.iter().map(|address| leader_calls::leader_at(&tls, address, PROBE_MAX));
         if let Some(leader) = futures::future::join_all(probes).await.into_iter().flatten().next() {
             let fault = Fault::new(
                 ErrorCode::FailedPrecondition,
@@ -84,7 +87,7 @@ impl Node {
             );
             return Err(fault.hint("join it, or stop all of its managers first"));
         }
-        self.dir.begin(self.now()).map_err(|error| internal(&error))?;
+        self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
         active.begins();
         match self
             .begin_restored(Settings::new(addresses, vec![own.clone()]), view, &identity, &tls)
@@ -108,7 +111,7 @@ impl Node {
         view: &Snapshot,
         availability: Availability,
     ) -> Result<(Snapshot, StoredIdentity)> {
-        let (mut ids, now) = (self.id_source(), self.now());
+        let (mut ids, now) = (self.parts.ids.fork(), self.clock.now());
         let mut view = view.restored((ids.mint().as_u128() as u64).max(1), now);
         let (id, expiry) =
             (NodeId(ids.mint()), manager::api::settings_of(&view)?.spec.certificate_expiry);
@@ -133,7 +136,7 @@ impl Node {
     ) -> Result<Member> {
         self.dir.identity().save(identity)?;
         let unlock_key = manager::api::settings_of(&view)?.unlock_key.clone();
-        let raft_id = store::fresh_raft_id(self.id_source().mint().as_u128() as u64);
+        let raft_id = store::fresh_raft_id(self.parts.ids.mint().as_u128() as u64);
         wiring::seed(self.manager_parts(&settings, tls, raft_id), view).await?;
         self.dir.keys().lock_with(&unlock_key)?;
         self.dir.save(&settings)?;
@@ -147,13 +150,13 @@ impl Node {
             return Err(lock::fault());
         }
         let refusal = |message: String| Fault::new(ErrorCode::FailedPrecondition, message);
-        let member = active.member.as_ref().ok_or_else(|| refusal(NO_MEMBER.into()))?;
+        let member = active.member.as_ref().ok_or_else(interfaces::membership::not_a_member)?;
         let remotes = with_ports(&[address.to_owned()])?;
-        let leader = join::leader_at(&member.tls, &remotes[0], PROBE_MAX).await;
+        let leader = leader_calls::leader_at(&member.tls, &remotes[0], PROBE_MAX).await;
         let leader = leader
             .map_err(|why| refusal(format!("no manager of this swarm at {address}: {why}")))?;
         let present = member.agent.orders.borrow().leader.clone();
-        match join::leader_at(&member.tls, &present, PROBE_MAX).await {
+        match leader_calls::leader_at(&member.tls, &present, PROBE_MAX).await {
             Ok(other) if other != leader => {
                 return Err(refusal(format!("this node follows the leader at {other}"))
                     .hint("stop one of the two: both manage the same swarm"));

@@ -6,13 +6,13 @@
 use nix::sys::statvfs::statvfs;
 use types::{Condition, ConditionCode};
 
-use crate::Node;
+use crate::Membership;
 
 const CODES: &[ConditionCode] = &[ConditionCode::DiskFull];
 /// With less than this a node cannot be sure to write down what it is told.
 const FLOOR_BYTES: u64 = 32 << 20;
 
-impl Node {
+impl Membership {
     /// Says among the node's conditions when its disk is full.
     pub(super) fn look_at_room(&self) {
         let free = match statvfs(&self.options.data_dir) {
@@ -22,7 +22,7 @@ impl Node {
                 return;
             }
         };
-        self.conditions.send_if_modified(|known| {
+        self.parts.conditions.send_if_modified(|known| {
             let was_full = known.iter().any(|condition| condition.code == ConditionCode::DiskFull);
             let message = format!("disk full below {}", self.options.data_dir.display());
             let found =

@@ -1,22 +1,23 @@
-//! What this node is, for everybody who only asks.
+//! The published status of this node's membership.
 //!
-//! Owns: the last known standing, and the short wait of those who ask while it begins.
-//! Does not know: how a membership is changed.
-//! Invariant: who asks never waits for the lock of a change: a node leaves as slowly as its
-//! containers stop.
+//! Readers never wait for the lock that a membership change holds, because leaving a cluster takes as
+//! long as the slowest container needs to stop. They read the last published status instead, and wait
+//! for a limited time only while a membership is starting.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
 use agent::NodeOrders;
+use futures::future::BoxFuture;
 use interfaces::Clock as _;
+use interfaces::membership::{MembershipInfo, MembershipView};
 use manager::ClusterApi;
 use pki::NodeTls;
 use tokio::sync::{MutexGuard, watch};
 use types::{ClusterId, ErrorCode, Fault, NodeId};
 
-use super::{Active, Member, Node, lock};
+use super::{Active, Member, Membership, lock};
 use crate::settings::Settings;
 
 /// How long a question waits for a membership that begins; then it is told so. A manager's store
@@ -58,23 +59,6 @@ impl Standing {
         };
         Fault::new(ErrorCode::NotAManager, message)
     }
-}
-
-/// Facts for `shoal info`.
-#[derive(Clone, Debug, Default)]
-pub struct Facts {
-    pub member: bool,
-    pub node: Option<NodeId>,
-    pub cluster: Option<ClusterId>,
-    pub manager: bool,
-    pub connected: bool,
-    pub removed: bool,
-    /// A membership begins, and is none yet.
-    pub begins: bool,
-    pub locked: bool,
-    pub address: String,
-    pub managers: Vec<String>,
-    pub error: String,
 }
 
 /// The standing as it is shown.
@@ -160,12 +144,41 @@ impl Drop for Change<'_> {
     }
 }
 
-impl Node {
-    /// Waits for the change before it, and begins one.
+impl Membership {
+    /// Waits for the previous change to finish, and starts a new one.
     pub(super) async fn change(&self) -> Change<'_> {
-        Change { active: self.active.lock().await, shown: &self.shown }
+        Change { active: self.active.lock().await, shown: &self.status.shown }
+    }
+}
+
+/// Gives the rest of the node read access to the membership, and a way to call the leader.
+pub struct StatusWatch {
+    shown: watch::Sender<PublishedStanding>,
+}
+
+impl Default for StatusWatch {
+    fn default() -> Self {
+        Self { shown: watch::Sender::new(PublishedStanding::BEGINS) }
+    }
+}
+
+impl MembershipView for StatusWatch {
+    fn info(&self) -> BoxFuture<'_, MembershipInfo> {
+        Box::pin(async { self.facts_of(settled(&self.shown).await) })
     }
 
+    fn info_now(&self) -> Option<MembershipInfo> {
+        let shown = self.shown.borrow().clone();
+        (!shown.begins).then(|| self.facts_of(shown))
+    }
+
+    fn cluster_state(&self) -> Option<state::Snapshot> {
+        let cluster = self.shown.borrow().member.as_ref()?.manager.clone()?;
+        Some(cluster.snapshot())
+    }
+}
+
+impl StatusWatch {
     /// Returns the standing that decides what the control API can be asked on this node; waits a
     /// while for a membership that begins.
     pub async fn standing(&self) -> Standing {
@@ -189,32 +202,26 @@ impl Node {
         self.shown.borrow().clone().standing()
     }
 
-    pub async fn facts(&self) -> Facts {
-        let shown = settled(&self.shown).await;
-        self.facts_of(shown)
-    }
-
-    /// `None`: the membership begins just now.
-    pub fn facts_now(&self) -> Option<Facts> {
-        let shown = self.shown.borrow().clone();
-        (!shown.begins).then(|| self.facts_of(shown))
-    }
-
-    fn facts_of(&self, shown: PublishedStanding) -> Facts {
+    fn facts_of(&self, shown: PublishedStanding) -> MembershipInfo {
         let (begins, error) = (shown.begins, shown.error.unwrap_or_default());
         let Some(member) = shown.member else {
             let error = if shown.locked { lock::fault().message } else { error };
-            return Facts { begins, error, locked: shown.locked, ..Facts::default() };
+            return MembershipInfo {
+                begins,
+                error,
+                locked: shown.locked,
+                ..MembershipInfo::default()
+            };
         };
         let identity = member.tls.identity();
-        let expired = identity.is_expired(self.clock.now());
+        let expired = identity.is_expired(clock::SystemClock.now());
         let error = if expired { CERTIFICATE_EXPIRED.to_owned() } else { error };
         let orders = member.orders.borrow().clone();
         let managers = match orders.managers.is_empty() {
             true => member.settings.remotes.clone(),
             false => orders.managers.clone(),
         };
-        Facts {
+        MembershipInfo {
             member: true,
             node: Some(NodeId(identity.node)),
             cluster: Some(ClusterId(identity.cluster)),

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
 
-use super::{Member, Node};
-use crate::{checks, join};
+use super::{Member, Membership};
+use crate::{checks, leader_calls};
 
 /// More than an election takes, or the news of a manager that has joined.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -26,7 +26,7 @@ impl StrayTimer {
     }
 }
 
-impl Node {
+impl Membership {
     /// `true` if this node runs a manager that the cluster's managers do not count among them.
     pub(super) async fn is_strayed(&self, managers: &[String]) -> bool {
         let active = self.active.lock().await;
@@ -45,7 +45,7 @@ impl Node {
         managers: &[String],
     ) -> Result<()> {
         let address = member.settings.advertise.to_string();
-        let joined = join::join_managers(&member.tls, managers, &address).await;
+        let joined = leader_calls::join_managers(&member.tls, managers, &address).await;
         let raft_id = joined.context("the managers do not take this node")?;
         if let Some(part) = member.manager.take() {
             part.stop().await;

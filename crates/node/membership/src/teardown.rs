@@ -14,12 +14,12 @@ use interfaces::runtime::Runtime as _;
 
 use types::NetworkMapUpdate;
 
-use super::Node;
+use super::Membership;
 
 /// Containers that are stopped side by side: more than a node has, as a rule.
 const STOPPED_AT_A_TIME: usize = 1_000;
 
-impl Node {
+impl Membership {
     /// How long each task may take to stop, by its container. It is asked of the files of a
     /// membership, before they go.
     pub(super) fn stop_graces(&self) -> BTreeMap<String, Millis> {
@@ -33,29 +33,29 @@ impl Node {
     /// Removes every container and network of the cluster's tasks, side by side: all of them take
     /// as long as the slowest.
     pub(super) async fn remove_tasks(&self, graces: &BTreeMap<String, Millis>) {
-        let containers = self.runtime.observe().await.unwrap_or_default();
+        let containers = self.parts.runtime.observe().await.unwrap_or_default();
         let remove = |id: String| async move {
             let grace = graces.get(&id).copied().unwrap_or(types::limits::STOP_GRACE_DEFAULT);
-            let _ = self.runtime.stop(&id, grace).await;
-            if let Err(error) = self.runtime.remove(&id).await {
+            let _ = self.parts.runtime.stop(&id, grace).await;
+            if let Err(error) = self.parts.runtime.remove(&id).await {
                 tracing::warn!(container.id = id, %error, "container not removed");
             }
-            if let Err(error) = self.network.detach(&id).await {
+            if let Err(error) = self.network().detach(&id).await {
                 tracing::warn!(task.id = id, %error, "network could not be removed");
             }
         };
         futures::stream::iter(containers.into_iter().map(|one| one.id))
             .for_each_concurrent(STOPPED_AT_A_TIME, remove)
             .await;
-        for id in self.network.observe().await.unwrap_or_default() {
-            if let Err(error) = self.network.detach(&id).await {
+        for id in self.network().observe().await.unwrap_or_default() {
+            if let Err(error) = self.network().detach(&id).await {
                 tracing::warn!(task.id = id, %error, "network could not be removed");
             }
         }
         self.forget_networks().await;
         // A container that is being attached has asked for the bridge, and is not on it yet.
-        if self.turns.is_idle() {
-            self.network.release_bridge().await;
+        if self.parts.networks.is_idle() {
+            self.network().release_bridge().await;
         }
         self.release().await;
     }
@@ -63,11 +63,11 @@ impl Node {
     /// Outside of a cluster there are none of its networks. The node's own stay.
     pub(super) async fn forget_networks(&self) {
         let nothing = NetworkMapUpdate { full: true, ..NetworkMapUpdate::default() };
-        if let Err(error) = self.network.update(nothing).await {
+        if let Err(error) = self.network().update(nothing).await {
             tracing::warn!(%error, "networks could not be removed");
         }
-        for id in self.standalone_attachments() {
-            if let Err(fault) = self.network.part_from_cluster(&id, Vec::new()).await {
+        for id in self.parts.networks.standalone_attachments() {
+            if let Err(fault) = self.network().part_from_cluster(&id, Vec::new()).await {
                 tracing::warn!(container.id = id, %fault, "links to the cluster's networks stay");
             }
         }
@@ -76,7 +76,7 @@ impl Node {
     /// A node without containers leaves no groups and no rules on its machine; with containers
     /// everything stays as it is. Nothing may be started meanwhile.
     async fn release(&self) {
-        if let Err(error) = self.runtime.release_groups().await {
+        if let Err(error) = self.parts.runtime.release_groups().await {
             tracing::warn!(%error, "unused control groups stay");
         }
     }
@@ -84,10 +84,10 @@ impl Node {
     /// At the daemon's end: what only containers need goes when there are none.
     pub async fn release_all(&self) {
         self.release().await;
-        let idle = self.runtime.observe().await.is_ok_and(|all| all.is_empty())
-            && self.standalone_attachments().is_empty()
-            && self.network.observe().await.is_ok_and(|all| all.is_empty());
-        if idle && let Err(error) = self.network.remove_all().await {
+        let idle = self.parts.runtime.observe().await.is_ok_and(|all| all.is_empty())
+            && self.parts.networks.standalone_attachments().is_empty()
+            && self.network().observe().await.is_ok_and(|all| all.is_empty());
+        if idle && let Err(error) = self.network().remove_all().await {
             tracing::warn!(%error, "the network's rules stay");
         }
     }

@@ -1,11 +1,10 @@
-//! What this node says of itself.
+//! Reads the host's size, kernel and platform for the node's description.
 //!
-//! Owns: reading the machine's size, kernel and platform.
-//! Invariant: never fails; what cannot be read is empty or zero.
+//! Reading never fails: a value that is not available is empty or zero.
 
 use types::{DataPath, GenericResources, NodeDescription, Platform, Resources};
 
-use crate::Options;
+use crate::NodeOptions;
 
 /// Facts of the machine.
 #[derive(Clone, Debug, Default)]
@@ -36,7 +35,7 @@ impl Machine {
 
     pub(crate) fn description(
         &self,
-        options: &Options,
+        options: &NodeOptions,
         images: Vec<String>,
         devices: Vec<String>,
     ) -> NodeDescription {

@@ -9,14 +9,15 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use ::usage::{Counters, History, HostLoad, Meter, NodeReport, Sample, Span};
+use interfaces::Clock as _;
 use interfaces::runtime::ContainerState;
-use membership::Node;
-use runtime::ContainerFacts;
+use runtime::{ContainerFacts, ContainerRuntime};
 use tokio::task::spawn_blocking;
-use usage::{Counters, History, HostLoad, Meter, NodeReport, Sample, Span};
 
 pub struct Sampler {
-    node: Arc<Node>,
+    runtime: ContainerRuntime,
+    data_dir: PathBuf,
     path: PathBuf,
     state: Mutex<State>,
 }
@@ -31,8 +32,8 @@ struct State {
 }
 
 impl Sampler {
-    pub(crate) fn open(node: Arc<Node>) -> Self {
-        let path = node.options.data_dir.join("usage.json");
+    pub(crate) fn open(runtime: ContainerRuntime, data_dir: PathBuf) -> Self {
+        let path = data_dir.join("usage.json");
         let stored = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let state = State {
             day: stored.filter(History::is_whole).unwrap_or_else(|| History::new(Span::Day)),
@@ -41,18 +42,18 @@ impl Sampler {
             host: HostLoad::default(),
             is_dirty: false,
         };
-        Self { node, path, state: Mutex::new(state) }
+        Self { runtime, data_dir, path, state: Mutex::new(state) }
     }
 
     /// Samples until it is dropped.
     pub async fn run(self: Arc<Self>) {
         let (mut meter, mut ticks) = (Meter::default(), (0, 0));
         for round in 1_u64.. {
-            let (at, mut containers) = (self.node.now(), BTreeMap::new());
-            for facts in self.node.runtime.containers() {
+            let (at, mut containers) = (clock::SystemClock.now(), BTreeMap::new());
+            for facts in self.runtime.containers() {
                 containers.extend(self.counters(&facts).await.map(|read| (facts.id, read)));
             }
-            let folder = self.node.options.data_dir.clone();
+            let folder = self.data_dir.clone();
             let host;
             (host, ticks) =
                 spawn_blocking(move || observe_host(&folder, ticks)).await.unwrap_or_default();
@@ -77,7 +78,7 @@ impl Sampler {
         }
     }
 
-    pub(crate) fn report(&self, span: Span, service: Option<&str>) -> NodeReport {
+    pub fn report(&self, span: Span, service: Option<&str>) -> NodeReport {
         let state = self.state();
         let history = if span == Span::Day { &state.day } else { &state.hour };
         NodeReport { usage: history.report(service, &state.newest), host: state.host }
@@ -101,7 +102,7 @@ impl Sampler {
         let service =
             facts.labels.get("com.docker.swarm.service.id").filter(|_| !facts.standalone)?;
         let ContainerState::Running { pid, started_at, .. } = facts.state else { return None };
-        let usage = self.node.runtime.usage(&facts.id).await.ok()??;
+        let usage = self.runtime.usage(&facts.id).await.ok()??;
         let connections = spawn_blocking(move || observe_connections(pid)).await.ok()?;
         let traffic = usage.interfaces.values().map(|one| one.received[0] + one.sent[0]);
         Some(Counters {

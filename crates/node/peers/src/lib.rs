@@ -1,7 +1,9 @@
-//! Streams to other nodes: agreed on at a manager, direct where the network allows it.
+//! Byte streams between two nodes, used for image sharing and volume replication.
 //!
-//! Owns: both ends of that agreement. Does not know: what is sent.
-//! Invariant: a port is open only while one named node is expected; without it the manager relays.
+//! Workers have no permanent port, so both ends meet at a manager. The called node then opens a port
+//! for this one caller. If the caller cannot reach that port, the manager relays the stream.
+
+pub mod protocol;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,9 +11,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+use interfaces::membership::{NOT_A_MEMBER, NoCluster};
 use interfaces::peers::PeerStream;
-use manager::peers::{PROTOCOL, PeerAnswerer, ask};
-use pki::ExpectedPeer;
+use pki::{ExpectedPeer, NodeTls};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Mutex;
@@ -19,8 +22,7 @@ use tokio::time::{Instant, timeout};
 use types::NodeId;
 use wire::v1::{PeerCall, PeerReply, PeerRequest};
 
-use crate::Node;
-use crate::standing::PublishedMember;
+use crate::protocol::{PROTOCOL, ask};
 
 /// For a manager to find and call the other node, and for the two to agree on a way.
 const AGREEMENT_MAX: Duration = Duration::from_secs(20);
@@ -28,15 +30,35 @@ const AGREEMENT_MAX: Duration = Duration::from_secs(20);
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 const RELAYED_FOR: Duration = Duration::from_secs(600);
 
-#[derive(Default)]
-pub(crate) struct Peers {
-    /// Nodes that could not be reached directly, and when.
+/// The parts of this node's membership that peer streams need.
+pub struct LocalPeer {
+    pub tls: Arc<NodeTls>,
+    /// The leader's address, while the agent has a session with it.
+    pub leader: Option<String>,
+    /// The address on which this node opens ports for direct connections.
+    pub listen_ip: IpAddr,
+}
+
+pub trait LocalPeerSource: Send + Sync {
+    /// Returns `None` outside a cluster.
+    fn local_peer(&self) -> BoxFuture<'_, Option<LocalPeer>>;
+}
+
+impl LocalPeerSource for NoCluster {
+    fn local_peer(&self) -> BoxFuture<'_, Option<LocalPeer>> {
+        Box::pin(std::future::ready(None))
+    }
+}
+
+/// Opens and accepts streams to other nodes.
+pub struct Peers {
+    membership: Arc<dyn LocalPeerSource>,
+    /// The nodes that could not be reached directly, and when that was tried.
     relayed: Mutex<BTreeMap<NodeId, Instant>>,
-    pub volumes: tokio::sync::watch::Sender<Option<crate::volumes::Keeper>>,
 }
 
 /// A stream to another node.
-pub(crate) struct PeerLink {
+pub struct PeerLink {
     pub stream: PeerStream,
     /// The stream through the manager beside a direct one: its end tells the manager ours.
     _agreed_on: Option<PeerStream>,
@@ -51,20 +73,57 @@ impl PeerLink {
     }
 }
 
-impl Node {
-    async fn peer_member(&self) -> io::Result<PublishedMember> {
-        self.member().await.ok_or_else(|| io::Error::other(crate::checks::NO_MEMBER))
+impl Peers {
+    #[must_use]
+    pub fn new(membership: Arc<dyn LocalPeerSource>) -> Self {
+        Self { membership, relayed: Mutex::default() }
     }
 
-    /// Sends the request to a manager, by default the leader.
-    pub(crate) async fn ask_for_peer(
+    /// Asks a manager, by default the leader, for a stream to another node.
+    pub fn request<'a>(
+        &'a self,
+        manager: Option<String>,
+        request: &'a PeerRequest,
+    ) -> BoxFuture<'a, io::Result<(PeerReply, PeerStream)>> {
+        Box::pin(self.ask_manager(manager, request))
+    }
+
+    /// Connects to the node that a manager's reply names, directly if possible.
+    pub fn connect(
+        &self,
+        reply: PeerReply,
+        stream: PeerStream,
+    ) -> BoxFuture<'_, io::Result<PeerLink>> {
+        Box::pin(self.choose_path(reply, stream))
+    }
+
+    /// Completes a stream that another node has opened, and returns it with that node's ID.
+    pub fn accept<'a>(
+        &'a self,
+        call: &'a PeerCall,
+        mut stream: PeerStream,
+    ) -> BoxFuture<'a, io::Result<(NodeId, PeerLink)>> {
+        Box::pin(async move {
+            let from: NodeId = wire::id(&call.from, "from").map_err(io::Error::other)?;
+            let direct = match call.relayed {
+                true => timeout(AGREEMENT_MAX, self.offer_port(from, &mut stream)).await??,
+                false => None,
+            };
+            Ok((from, PeerLink::new(stream, direct)))
+        })
+    }
+
+    async fn local_peer(&self) -> io::Result<LocalPeer> {
+        self.membership.local_peer().await.ok_or_else(|| io::Error::other(NOT_A_MEMBER))
+    }
+
+    async fn ask_manager(
         &self,
         manager: Option<String>,
         request: &PeerRequest,
     ) -> io::Result<(PeerReply, PeerStream)> {
-        let member = self.peer_member().await?;
-        let orders = member.orders.borrow().clone();
-        let address = manager.or(orders.connected.then_some(orders.leader));
+        let member = self.local_peer().await?;
+        let address = manager.or(member.leader);
         let address = address.ok_or_else(|| io::Error::other("no manager answers"))?;
         let connector = pki::connector_for(&member.tls, ExpectedPeer::default(), PROTOCOL);
         let mut stream: PeerStream =
@@ -73,12 +132,7 @@ impl Node {
         Ok((reply, stream))
     }
 
-    /// Takes the best way to the node of a manager's reply.
-    pub(crate) async fn reach_peer(
-        &self,
-        reply: PeerReply,
-        mut stream: PeerStream,
-    ) -> io::Result<PeerLink> {
+    async fn choose_path(&self, reply: PeerReply, mut stream: PeerStream) -> io::Result<PeerLink> {
         if !reply.problem.is_empty() {
             return Err(io::Error::other(reply.problem));
         }
@@ -87,14 +141,14 @@ impl Node {
         }
         let node: NodeId = wire::id(&reply.node, "node").map_err(io::Error::other)?;
         let port = timeout(AGREEMENT_MAX, stream.read_u16()).await??;
-        self.peers.relayed.lock().await.retain(|_, since| since.elapsed() < RELAYED_FOR);
+        self.relayed.lock().await.retain(|_, since| since.elapsed() < RELAYED_FOR);
         let mut direct = None;
-        if !self.peers.relayed.lock().await.contains_key(&node) {
+        if !self.relayed.lock().await.contains_key(&node) {
             match self.connect_directly(node, &reply.host, port).await {
                 Ok(connection) => direct = Some(connection),
                 Err(error) => {
                     tracing::info!(node.id = %node, %error, "no direct way: the leader relays");
-                    self.peers.relayed.lock().await.insert(node, Instant::now());
+                    self.relayed.lock().await.insert(node, Instant::now());
                 }
             }
         }
@@ -111,38 +165,7 @@ impl Node {
     ) -> io::Result<PeerStream> {
         let host: IpAddr = host.parse().map_err(io::Error::other)?;
         let tcp = timeout(CONNECT_MAX, TcpStream::connect((host, port))).await??;
-        Ok(Box::new(pki::direct::connect(tcp, &self.peer_member().await?.tls, node.0).await?))
-    }
-
-    pub(crate) fn peer_answerer(self: &Arc<Self>) -> PeerAnswerer {
-        let node = Arc::downgrade(self);
-        Arc::new(move |call, stream| {
-            let node = node.upgrade();
-            Box::pin(async move {
-                if let Some(node) = node
-                    && let Err(error) = node.answer_peer(call, stream).await
-                {
-                    tracing::debug!(%error, "the stream of another node has ended");
-                }
-            })
-        })
-    }
-
-    async fn answer_peer(&self, call: PeerCall, mut stream: PeerStream) -> io::Result<()> {
-        let from: NodeId = wire::id(&call.from, "from").map_err(io::Error::other)?;
-        let direct = match call.relayed {
-            true => timeout(AGREEMENT_MAX, self.offer_port(from, &mut stream)).await??,
-            false => None,
-        };
-        let mut link = PeerLink::new(stream, direct);
-        if call.image.is_empty() {
-            let keeper = self.peers.volumes.borrow().clone().ok_or(io::ErrorKind::NotConnected)?;
-            return keeper
-                .incoming
-                .try_send((from, link.stream))
-                .map_err(|_| io::ErrorKind::WouldBlock.into());
-        }
-        self.send_image(&call.image, &mut link.stream).await
+        Ok(Box::new(pki::direct::connect(tcp, &self.local_peer().await?.tls, node.0).await?))
     }
 
     async fn offer_port(
@@ -150,8 +173,8 @@ impl Node {
         to: NodeId,
         stream: &mut PeerStream,
     ) -> io::Result<Option<PeerStream>> {
-        let member = self.peer_member().await?;
-        let listener = TcpListener::bind((member.settings.listen.ip(), 0)).await?;
+        let member = self.local_peer().await?;
+        let listener = TcpListener::bind((member.listen_ip, 0)).await?;
         stream.write_u16(listener.local_addr()?.port()).await?;
         stream.flush().await?;
         let mut accepted = std::pin::pin!(pki::direct::accept(listener, &member.tls, to.0));

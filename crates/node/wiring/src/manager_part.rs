@@ -64,7 +64,7 @@ pub struct Parts {
     /// Answers the requests that other managers forward.
     pub answerer: Answerer,
     /// Serves the streams that other nodes open to this one.
-    pub peer_answerer: manager::peers::PeerAnswerer,
+    pub peer_answerer: peers::protocol::PeerAnswerer,
 }
 
 impl ManagerPart {
@@ -194,7 +194,7 @@ fn open_port(
     let (called, answers) = diverted(tls, manager::CALL_PROTOCOL)?;
     let answers = manager::take_answers(answers, managers.dispatcher.calls().clone());
     tasks.spawn(until(stopped.clone(), answers));
-    let (met, streams) = diverted(tls, manager::peers::PROTOCOL)?;
+    let (met, streams) = diverted(tls, peers::protocol::PROTOCOL)?;
     tasks.spawn(until(stopped.clone(), managers.exchange.clone().serve(streams)));
     let incoming = pki::accept_stream(listener, tls)?;
     let incoming =

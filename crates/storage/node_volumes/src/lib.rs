@@ -16,6 +16,7 @@ mod jobs;
 mod link;
 mod report;
 mod schedule;
+mod service;
 mod shutdown;
 mod slot;
 
@@ -34,6 +35,7 @@ use tokio::task::JoinSet;
 use types::{NodeId, NodeVolumes, VolumeId};
 
 pub use crate::jobs::{list_backups, open_target};
+pub use crate::service::VolumeService;
 use crate::slot::{Found, Slot};
 
 /// Shared by the loops of all volumes.
@@ -58,7 +60,7 @@ struct Loops {
 }
 
 /// Follows the orders until they close.
-pub async fn keep(runtime: ContainerRuntime, links: VolumeLinks) {
+async fn keep(runtime: ContainerRuntime, links: VolumeLinks) {
     let VolumeLinks { node: id, mut orders, report, answers, open, mut incoming, stop } = links;
     let node = Arc::new(Node {
         id,

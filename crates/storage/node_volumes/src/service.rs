@@ -1,7 +1,7 @@
-//! The keeper of this node's volumes, joined to its agent and to other nodes.
+//! The handle through which the rest of the node reaches its volume workers.
 //!
-//! Owns: those links. Does not know: what the keeper does.
-//! Invariant: a holder that is a manager is reached without a leader.
+//! It connects the workers to the agent and to other nodes. A standby that is a manager is reached at
+//! its own address, so replication to it continues without a leader.
 
 use std::sync::Arc;
 
@@ -14,34 +14,55 @@ use tokio::sync::{mpsc, oneshot, watch};
 use types::{ErrorCode, Fault, NodeId};
 use wire::v1::PeerRequest;
 
-use crate::Node;
+use peers::Peers;
 
-/// Streams that wait for the keeper: two for each volume of a home that has just come.
+/// Streams that wait for a worker: two for each volume of a primary that has just connected.
 const INCOMING_MAX: usize = 256;
 
-/// The way to the keeper of the present membership.
+/// The channels to the workers of the current membership.
 #[derive(Clone)]
-pub(crate) struct Keeper {
-    pub incoming: mpsc::Sender<(NodeId, PeerStream)>,
+struct Channels {
+    incoming: mpsc::Sender<(NodeId, PeerStream)>,
     orders: watch::Receiver<Vec<VolumeOrder>>,
     stop: mpsc::Sender<oneshot::Sender<()>>,
 }
 
-impl Node {
-    pub(crate) fn keep_volumes(
-        self: &Arc<Self>,
-        node: NodeId,
-        ends: VolumeEnds,
-    ) -> BoxFuture<'static, ()> {
+/// Runs this node's volume workers while it is in a cluster.
+pub struct VolumeService {
+    runtime: runtime::ContainerRuntime,
+    peers: Arc<Peers>,
+    channels: watch::Sender<Option<Channels>>,
+}
+
+impl VolumeService {
+    #[must_use]
+    pub fn new(runtime: runtime::ContainerRuntime, peers: Arc<Peers>) -> Self {
+        Self { runtime, peers, channels: watch::Sender::default() }
+    }
+
+    /// Passes a stream that another node has opened to the workers.
+    ///
+    /// # Errors
+    /// When no workers are running, or too many streams are waiting for them.
+    pub fn accept_stream(&self, from: NodeId, stream: PeerStream) -> std::io::Result<()> {
+        let channels = self.channels.borrow().clone().ok_or(std::io::ErrorKind::NotConnected)?;
+        channels
+            .incoming
+            .try_send((from, stream))
+            .map_err(|_| std::io::ErrorKind::WouldBlock.into())
+    }
+
+    /// Runs the workers of one membership until the future is dropped.
+    pub fn run(self: &Arc<Self>, node: NodeId, ends: VolumeEnds) -> BoxFuture<'static, ()> {
         let VolumeEnds { orders, report, answers } = ends;
         let (arrivals, incoming) = mpsc::channel(INCOMING_MAX);
         let (stop_requests, stop) = mpsc::channel(1);
-        let keeper = Keeper { incoming: arrivals, orders: orders.clone(), stop: stop_requests };
-        self.peers.volumes.send_replace(Some(keeper));
+        let channels = Channels { incoming: arrivals, orders: orders.clone(), stop: stop_requests };
+        self.channels.send_replace(Some(channels));
         let this = Arc::clone(self);
         let open: OpenPeer =
             Arc::new(move |holder| Box::pin(Arc::clone(&this).reach_holder(holder)));
-        Box::pin(node_volumes::keep(
+        Box::pin(crate::keep(
             self.runtime.clone(),
             VolumeLinks { node, orders, report, answers, open, incoming, stop },
         ))
@@ -50,9 +71,9 @@ impl Node {
     /// Pauses the tasks that have replicated volumes and syncs those volumes one last time, so that
     /// a failover loses nothing if the daemon does not come back.
     pub async fn sync_volumes_before_stop(&self) {
-        let Some(keeper) = self.peers.volumes.borrow().clone() else { return };
+        let Some(channels) = self.channels.borrow().clone() else { return };
         let (done, finished) = oneshot::channel();
-        if keeper.stop.try_send(done).is_ok() {
+        if channels.stop.try_send(done).is_ok() {
             let _ = finished.await;
         }
     }
@@ -64,8 +85,8 @@ impl Node {
     }
 
     fn volume_order(&self, is_meant: impl Fn(&types::Volume) -> bool) -> Option<VolumeOrder> {
-        let keeper = self.peers.volumes.borrow();
-        keeper.as_ref()?.orders.borrow().iter().find(|order| is_meant(&order.volume)).cloned()
+        let channels = self.channels.borrow();
+        channels.as_ref()?.orders.borrow().iter().find(|order| is_meant(&order.volume)).cloned()
     }
 
     async fn reach_holder(self: Arc<Self>, holder: NodeId) -> std::io::Result<PeerStream> {
@@ -73,8 +94,8 @@ impl Node {
             .volume_order(|volume| volume.holder == Some(holder))
             .and_then(|order| order.holder_address);
         let request = PeerRequest { node: wire::bytes_of(holder.0), ..PeerRequest::default() };
-        let (reply, stream) = self.ask_for_peer(address, &request).await?;
-        Ok(self.reach_peer(reply, stream).await?.stream)
+        let (reply, stream) = self.peers.request(address, &request).await?;
+        Ok(self.peers.connect(reply, stream).await?.stream)
     }
 
     /// The backups of a volume whose home this node is.
@@ -83,6 +104,6 @@ impl Node {
             Fault::new(ErrorCode::NotFound, format!("this node has no volume {name} of the swarm"))
         };
         let order = self.volume_order(|volume| volume.name == name).ok_or_else(missing)?;
-        node_volumes::list_backups(order.volume, order.backup_keys).await
+        crate::list_backups(order.volume, order.backup_keys).await
     }
 }

@@ -17,7 +17,9 @@ use wire::status_of;
 use wire::v1::local_server::Local;
 use wire::v1::{self, LocalState};
 
-use membership::{InitOptions, JoinOptions, Node, Standing};
+use interfaces::membership::MembershipView as _;
+use membership::{InitOptions, JoinOptions, Standing};
+use node::Node;
 use node_network::{NetworkContainer, NetworkFilter, NetworkView, TunnelTo, Wishes};
 
 use super::{answered, given, prune_filter};
@@ -60,7 +62,7 @@ fn event(item: Result<PullItem, RuntimeError>) -> Result<v1::ImageEvent, Status>
 
 impl LocalApi {
     async fn describe(&self) -> v1::InfoResponse {
-        let (node, facts) = (&self.node, self.node.facts().await);
+        let (node, facts) = (&self.node, self.node.status.info().await);
         let running = node.runtime.observe().await.unwrap_or_default();
         let is_running = |state: &ContainerState| matches!(state, ContainerState::Running { .. });
         let state = match () {
@@ -96,7 +98,7 @@ impl LocalApi {
             metrics_address: node.options.metrics_addr.map(|at| at.to_string()).unwrap_or_default(),
             ..v1::InfoResponse::default()
         };
-        if let Standing::Manager(cluster) = node.standing().await
+        if let Standing::Manager(cluster) = node.status.standing().await
             && cluster.is_whole()
         {
             let view = cluster.snapshot();
@@ -161,7 +163,7 @@ impl Local for LocalApi {
             encryption_ports: request.encryption_ports,
             force_new_cluster: request.force_new_cluster,
         };
-        let made = finish(async move { node.init(options).await }).await;
+        let made = finish(async move { node.membership.init(options).await }).await;
         answered(made.map(|made| v1::InitResponse {
             node_id: wire::bytes_of(made.node.0),
             worker_token: made.worker_token,
@@ -182,7 +184,7 @@ impl Local for LocalApi {
             data_path_addr: request.data_path_addr,
             availability: availability(request.availability).map_err(|fault| status_of(&fault))?,
         };
-        let joined = finish(async move { node.join(options).await }).await;
+        let joined = finish(async move { node.membership.join(options).await }).await;
         answered(joined.map(|joined| v1::JoinResponse {
             node_id: wire::bytes_of(joined.node.0),
             manager: joined.is_manager,
@@ -194,7 +196,8 @@ impl Local for LocalApi {
         request: Request<v1::LeaveRequest>,
     ) -> Result<Response<v1::LeaveResponse>, Status> {
         let node = Arc::clone(&self.node);
-        let left = finish(async move { node.leave(request.into_inner().force).await }).await;
+        let left =
+            finish(async move { node.membership.leave(request.into_inner().force).await }).await;
         answered(left.map(|()| v1::LeaveResponse {}))
     }
 
@@ -256,7 +259,7 @@ impl Local for LocalApi {
         let node = Arc::clone(&self.node);
         let spec = given(request.into_inner().spec).and_then(NetworkSpec::try_from);
         let spec = spec.map_err(|fault| status_of(&fault))?;
-        let made = finish(async move { node.create_network(spec).await }).await;
+        let made = finish(async move { node.attacher.create_network(spec).await }).await;
         let warnings = Vec::new();
         answered(made.map(|id| v1::CreateNetworkResponse { id: wire::bytes_of(id.0), warnings }))
     }
@@ -275,7 +278,7 @@ impl Local for LocalApi {
             types: request.types,
             dangling: request.dangling,
         };
-        let networks = self.node.network().list(&filter).into_iter().map(network_view).collect();
+        let networks = self.node.network.list(&filter).into_iter().map(network_view).collect();
         Ok(Response::new(v1::NodeNetworkList { networks }))
     }
 
@@ -285,7 +288,7 @@ impl Local for LocalApi {
     ) -> Result<Response<v1::NodeNetworkView>, Status> {
         let request = request.into_inner();
         let text = network_ref(&request.r#ref).map_err(|fault| status_of(&fault))?;
-        answered(self.node.network().get(text).await.map(network_view))
+        answered(self.node.network.get(text).await.map(network_view))
     }
 
     async fn remove_network(
@@ -295,7 +298,7 @@ impl Local for LocalApi {
         let node = Arc::clone(&self.node);
         let wanted = request.into_inner().r#ref;
         let removed = finish(async move {
-            let network = node.network();
+            let network = &node.network;
             network.remove(network_ref(&wanted)?).await
         });
         answered(removed.await.map(|()| v1::Empty {}))
@@ -306,7 +309,7 @@ impl Local for LocalApi {
         request: Request<v1::PruneNetworksRequest>,
     ) -> Result<Response<v1::PruneNetworksResponse>, Status> {
         let (node, filter) = (Arc::clone(&self.node), prune_filter(request.into_inner()));
-        let names = finish(async move { node.network().prune(&filter).await });
+        let names = finish(async move { node.network.prune(&filter).await });
         answered(names.await.map(|names| v1::PruneNetworksResponse { names }))
     }
 
@@ -318,7 +321,9 @@ impl Local for LocalApi {
             request.into_inner();
         let wishes = Wishes::parse(&ip, &ip6, aliases).map_err(|fault| status_of(&fault))?;
         let node = Arc::clone(&self.node);
-        let done = finish(async move { node.connect_network(&network, &container, wishes).await });
+        let done = finish(async move {
+            node.attacher.connect_network(&node.runtime, &network, &container, wishes).await
+        });
         answered(done.await.map(|()| v1::Empty {}))
     }
 
@@ -329,7 +334,9 @@ impl Local for LocalApi {
         let v1::DisconnectNetworkRequest { network, container, force } = request.into_inner();
         let node = Arc::clone(&self.node);
         let done =
-            finish(async move { node.disconnect_network(&network, &container, force).await });
+            finish(
+                async move { node.attacher.disconnect_network(&network, &container, force).await },
+            );
         answered(done.await.map(|()| v1::Empty {}))
     }
 }

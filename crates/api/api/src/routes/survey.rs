@@ -21,7 +21,7 @@ use crate::server::Server;
 
 pub(crate) async fn node_usage(server: Server, request: ApiRequest) -> Answer {
     let service = Some(request.query.get("service")).filter(|id| !id.is_empty());
-    Ok(docker_api::json(&server.sampler().report(span(&request)?, service)))
+    Ok(docker_api::json(&server.node().usage.report(span(&request)?, service)))
 }
 
 /// The sum of all services on all nodes, unless `service` or `node` names one.
@@ -48,7 +48,7 @@ pub(crate) async fn usage(turn: Turn, request: ApiRequest) -> Answer {
 }
 
 /// Without their options, which may hold the password of a file server.
-pub(crate) async fn node_volumes(node: Arc<membership::Node>, _: ApiRequest) -> Answer {
+pub(crate) async fn node_volumes(node: Arc<node::Node>, _: ApiRequest) -> Answer {
     let volumes = node.runtime.volumes().map_err(|error| super::fault(&error))?;
     Ok(docker_api::list(volumes.into_iter().map(move |volume| {
         let is_used = node.runtime.is_volume_used(&volume.name);

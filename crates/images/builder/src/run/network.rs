@@ -7,15 +7,16 @@ use std::sync::{Arc, Mutex};
 
 use buildkit::Failure;
 use dockerfile::plan::Run;
+use interfaces::SharedIds;
 use interfaces::network::ContainerSetup;
-use membership::Node;
-use node_network::{Endpoint, StandaloneNetwork};
+use node_network::{Endpoint, NetworkAttacher, StandaloneNetwork};
 use tokio::task::JoinHandle;
 
-use crate::{Result, locked};
+use crate::{BuildHost, Result, locked};
 
 pub(crate) struct Networks {
-    node: Arc<Node>,
+    attacher: Arc<NetworkAttacher>,
+    ids: SharedIds,
     free: Mutex<Vec<Namespace>>,
 }
 
@@ -23,12 +24,12 @@ pub(super) struct Namespace {
     pub(super) setup: ContainerSetup,
     network: String,
     /// With its id, until it is being removed.
-    owner: Option<(Arc<Node>, String)>,
+    owner: Option<(Arc<NetworkAttacher>, String)>,
 }
 
 impl Networks {
-    pub(crate) fn new(node: &Arc<Node>) -> Self {
-        Self { node: Arc::clone(node), free: Mutex::default() }
+    pub(crate) fn new(host: &BuildHost) -> Self {
+        Self { attacher: Arc::clone(&host.networks), ids: host.ids.clone(), free: Mutex::default() }
     }
 
     pub(super) async fn take(&self, run: &Run, hosts: &[String]) -> Result<Namespace> {
@@ -37,7 +38,8 @@ impl Networks {
         {
             return Ok(free);
         }
-        let (node, id) = (Arc::clone(&self.node), self.node.id_source().mint().to_string());
+        let attacher = Arc::clone(&self.attacher);
+        let id = self.ids.mint().to_string();
         let wanted = StandaloneNetwork {
             name: format!("build-{id}"),
             hostname: run.hostname.clone(),
@@ -48,8 +50,8 @@ impl Networks {
         };
         // A task of its own, so that a build that is cancelled leaves no half of it.
         let made = tokio::spawn(async move {
-            let setup = node.attach_standalone(&wanted).await.map_err(Failure::new)?;
-            Ok(Namespace { setup, network, owner: Some((node, wanted.id)) })
+            let setup = attacher.attach_standalone(&wanted).await.map_err(Failure::new)?;
+            Ok(Namespace { setup, network, owner: Some((attacher, wanted.id)) })
         });
         made.await.map_err(Failure::new)?
     }
@@ -68,9 +70,9 @@ impl Networks {
 
 impl Namespace {
     fn remove(&mut self) -> Option<JoinHandle<()>> {
-        let (node, id) = self.owner.take()?;
+        let (attacher, id) = self.owner.take()?;
         Some(tokio::runtime::Handle::try_current().ok()?.spawn(async move {
-            if let Err(fault) = node.detach_standalone(&id).await {
+            if let Err(fault) = attacher.detach_standalone(&id).await {
                 tracing::warn!(%fault, "the network of a build stays");
             }
         }))

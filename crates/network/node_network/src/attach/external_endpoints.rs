@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use datapath::{AskedBy, LocalContainer};
 use futures::StreamExt as _;
+use interfaces::membership::not_a_member;
 use tokio::time::timeout;
-use types::{Attachment, Connection, ErrorCode, Fault, Guest, NodeId};
+use types::{Attachment, Connection, ErrorCode, Fault, Guest};
 
-use crate::own_networks::{CONNECT_MAX, failed, is_final, task_of};
-use crate::{Node, join};
+use super::NetworkAttacher;
+use super::tasks::{CONNECT_MAX, failed, is_final, task_of};
 
 /// How long a container that stops, or a node that leaves, waits for the managers.
 const REPORT_MAX: Duration = Duration::from_secs(2);
@@ -21,7 +22,7 @@ const LOOK_PERIOD: Duration = Duration::from_secs(1);
 /// Each report is a connection to the leader.
 const REPORTS_AT_A_TIME: usize = 16;
 
-impl Node {
+impl NetworkAttacher {
     /// Fills in the outline's addresses on networks of the cluster. Asks the managers unless the
     /// container has all that it wants.
     pub(super) async fn admit(
@@ -62,7 +63,7 @@ impl Node {
 
     /// Tells the managers what a container has now; after a failure `keep_guests` does.
     pub(super) async fn report_guest(&self, id: &str) {
-        if self.facts_now().is_some_and(|facts| facts.connected)
+        if self.managers.info_now().is_some_and(|facts| facts.connected)
             && let Err(fault) = self.try_report(id).await
         {
             tracing::debug!(container.id = id, %fault, "the managers are told of a guest later");
@@ -76,10 +77,10 @@ impl Node {
     }
 
     /// Keeps the managers' records equal to what is attached here, until it is dropped.
-    pub(super) async fn keep_guests(&self) {
+    pub async fn keep_guests(&self) {
         loop {
             tokio::time::sleep(LOOK_PERIOD).await;
-            if self.facts_now().is_some_and(|facts| facts.connected) {
+            if self.managers.info_now().is_some_and(|facts| facts.connected) {
                 let stale = futures::stream::iter(self.network.stale_guests());
                 stale.for_each_concurrent(REPORTS_AT_A_TIME, |id| self.mend_guest(id)).await;
             }
@@ -102,7 +103,7 @@ impl Node {
 
     /// Gives all addresses back before this node leaves. Without an answer they stay until the
     /// node or the network is removed.
-    pub(super) async fn release_guests(&self) {
+    pub async fn release_guests(&self) {
         let mut ids = self.standalone_attachments();
         ids.retain(|id| {
             self.network.standalone(id).is_some_and(|one| !connections(&one).is_empty())
@@ -125,10 +126,9 @@ impl Node {
         names: Vec<String>,
         connections: Vec<Connection>,
     ) -> Result<Guest, Fault> {
-        let (tls, managers) = self.managers().await?;
-        let node = NodeId(tls.identity().node);
+        let node = self.managers.info().await.node.ok_or_else(not_a_member)?;
         let guest = Guest { id: task_of(id)?, node, version: 0, names, connections };
-        join::set_guest(&tls, &managers, &(&guest).into()).await?.try_into()
+        self.managers.set_guest(guest).await
     }
 }
 

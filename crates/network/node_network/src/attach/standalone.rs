@@ -10,14 +10,14 @@ use std::sync::{Arc, PoisonError, Weak};
 
 use datapath::{AskedBy, LocalContainer};
 use interfaces::network::ContainerSetup;
-use node_network::{Endpoint, NetworkFacts, PortRequest, StandaloneNetwork, Target};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::timeout;
 use types::{ErrorCode, Fault, NetworkId};
 
-use crate::guests::{connections, late};
-use crate::own_networks::{CONNECT_MAX, failed, is_final};
-use crate::{Node, join};
+use super::NetworkAttacher;
+use super::external_endpoints::{connections, late};
+use super::tasks::{CONNECT_MAX, failed, is_final};
+use crate::{Endpoint, NetworkFacts, PortRequest, StandaloneNetwork, Target};
 
 /// One lock for each container that is being changed.
 #[derive(Default)]
@@ -42,7 +42,7 @@ impl Turns {
     }
 }
 
-impl Node {
+impl NetworkAttacher {
     /// Makes the container's network namespace, or brings the one that is there to this state;
     /// addresses and chosen ports are kept. On a failure all is as before.
     pub async fn attach_standalone(
@@ -121,13 +121,12 @@ impl Node {
         if here.as_ref().is_ok_and(is_exact) {
             return here;
         }
-        let Some((tls, managers)) = self.contact().await else { return here };
-        let found = timeout(CONNECT_MAX, join::find_network(&tls, &managers, text)).await;
+        if !self.managers.info().await.member {
+            return here;
+        }
+        let found = timeout(CONNECT_MAX, self.managers.find_network(text)).await;
         match found.unwrap_or_else(|_| Err(late())) {
-            Ok(found) => {
-                let id = wire::id(&found.id, "network.id")?;
-                Ok(Target { id, name: found.name, of_cluster: true })
-            }
+            Ok(found) => Ok(found),
             Err(fault) if fault.code == ErrorCode::NotFound || here.is_ok() => here,
             Err(fault) if is_final(fault.code) => Err(fault),
             Err(fault) => Err(failed(&fault.message)),

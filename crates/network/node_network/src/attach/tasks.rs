@@ -6,19 +6,15 @@
 //! Invariant: a name that the cluster has, as far as this node can tell, is no network's of its
 //! own; a task that could not be connected in time is not connected.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use datapath::AskedBy;
 use interfaces::Clock as _;
-use pki::NodeTls;
 use tokio::time::{Instant, timeout, timeout_at};
 use types::{Attachment, ErrorCode, Fault, LocalNetwork, NetworkId, NetworkSpec, TaskId};
-use wire::v1;
 
-use super::{Node, Standing};
-use crate::join;
-use node_network::{KnownNetwork, Wishes, name_taken};
+use super::NetworkAttacher;
+use crate::{KnownNetwork, Wishes, name_taken};
 
 /// As docker's: from the request until the container has the interface.
 pub(super) const CONNECT_MAX: Duration = Duration::from_secs(20);
@@ -27,48 +23,39 @@ const NAME_CHECK_MAX: Duration = Duration::from_secs(3);
 /// For what was half done.
 const TAKE_BACK_MAX: Duration = Duration::from_secs(10);
 
-/// How this node speaks to the managers.
-type Managers = (Arc<NodeTls>, Vec<String>);
-
-impl Node {
+impl NetworkAttacher {
     /// Makes a network of this node's own.
     pub async fn create_network(&self, spec: NetworkSpec) -> Result<NetworkId, Fault> {
         if self.cluster_has(&spec.name).await {
             return Err(name_taken(&spec.name));
         }
-        let id = NetworkId(self.id_source().mint());
-        self.network.create_own(spec, id, self.clock.now()).await?;
+        let id = NetworkId(self.ids.mint());
+        self.network.create_own(spec, id, clock::SystemClock.now()).await?;
         Ok(id)
     }
 
     /// `true` if the cluster has a network of this name, as far as that can be found out soon.
     async fn cluster_has(&self, name: &str) -> bool {
-        match self.standing().await {
-            Standing::Manager(cluster) => cluster.snapshot().network_by_name(name).is_some(),
-            Standing::Worker => {
-                let Ok((tls, managers)) = self.managers().await else { return false };
-                let found = timeout(NAME_CHECK_MAX, join::find_network(&tls, &managers, name));
-                let found = found.await;
-                matches!(found, Ok(Ok(network)) if network.name.eq_ignore_ascii_case(name))
-            }
-            Standing::None | Standing::Starting | Standing::Failed(_) | Standing::Locked => false,
+        let is_member = self.managers.info().await.member;
+        if let Some(state) = self.managers.cluster_state() {
+            return state.network_by_name(name).is_some();
         }
-    }
-
-    pub(super) async fn managers(&self) -> Result<Managers, Fault> {
-        let outside =
-            || Fault::new(ErrorCode::FailedPrecondition, "This node is not part of a swarm");
-        self.contact().await.ok_or_else(outside)
+        if !is_member {
+            return false;
+        }
+        let found = timeout(NAME_CHECK_MAX, self.managers.find_network(name)).await;
+        matches!(found, Ok(Ok(network)) if network.name.eq_ignore_ascii_case(name))
     }
 
     /// Connects a running container of this node to a network.
     pub async fn connect_network(
         &self,
+        runtime: &impl interfaces::runtime::Runtime,
         network: &str,
         container: &str,
         wishes: Wishes,
     ) -> Result<(), Fault> {
-        let (id, container) = self.network.running(&self.runtime, container).await?;
+        let (id, container) = self.network.running(runtime, container).await?;
         let network = match self.network.find(network) {
             Ok(KnownNetwork::Own(network)) => {
                 return self.network.connect_own(&id, &network, wishes).await;
@@ -76,7 +63,7 @@ impl Node {
             Ok(KnownNetwork::Cluster(part)) => part.id.to_string(),
             // The cluster may have one that this node has not heard of.
             Err(fault) if fault.code == ErrorCode::NotFound => {
-                if self.facts().await.node.is_none() {
+                if self.managers.info().await.node.is_none() {
                     return Err(fault);
                 }
                 network.to_owned()
@@ -93,28 +80,20 @@ impl Node {
 
     async fn connect_task(&self, id: &str, network: String, wishes: Wishes) -> Result<(), Fault> {
         let deadline = Instant::now() + CONNECT_MAX;
-        let (tls, managers) = self.managers().await?;
         let task = task_of(id)?;
         let wanted = Attachment { network: NetworkId::MIN, v4: wishes.v4, v6: wishes.v6 };
-        let request = v1::ConnectTaskRequest {
-            task: wire::bytes_of(task.0),
-            network,
-            wanted: Some((&wanted).into()),
-            aliases: wishes.aliases,
-        };
-        let asked = timeout_at(deadline, join::connect_task(&tls, &managers, &request)).await;
-        let connected = match asked {
-            Ok(Ok(connected)) => connected,
+        let request = self.managers.connect_task(task, &network, wanted, wishes.aliases);
+        let attachment = match timeout_at(deadline, request).await {
+            Ok(Ok(attachment)) => attachment,
             // What is said about the request itself needs no more words.
             Ok(Err(fault)) if is_final(fault.code) => return Err(fault),
             Ok(Err(fault)) => return Err(failed(&fault.message)),
             Err(_) => {
                 // It may have been done all the same.
-                self.take_back(&request).await;
+                self.take_back(task, &network).await;
                 return Err(failed("context deadline exceeded"));
             }
         };
-        let attachment: Attachment = connected.attachment.unwrap_or_default().try_into()?;
         let network = attachment.network;
         match self.network.until_connected(id, network, true, deadline).await {
             Ok(()) => Ok(()),
@@ -128,13 +107,10 @@ impl Node {
     }
 
     /// Of a request whose answer did not come in time.
-    async fn take_back(&self, request: &v1::ConnectTaskRequest) {
+    async fn take_back(&self, task: TaskId, network: &str) {
         let taken_back = async {
-            let (tls, managers) = self.managers().await?;
-            let found = join::find_network(&tls, &managers, &request.network).await?;
-            let (task, network) = (request.task.clone(), found.id);
-            let request = v1::DisconnectTaskRequest { task, network };
-            join::disconnect_task(&tls, &managers, &request).await
+            let found = self.managers.find_network(network).await?;
+            self.managers.disconnect_task(task, found.id).await
         };
         match timeout(TAKE_BACK_MAX, taken_back).await {
             Ok(Ok(())) => {}
@@ -145,10 +121,9 @@ impl Node {
     }
 
     async fn find_in_cluster(&self, text: &str) -> Result<Sought, Fault> {
-        let (tls, managers) = self.managers().await?;
-        let found = timeout(CONNECT_MAX, join::find_network(&tls, &managers, text)).await;
+        let found = timeout(CONNECT_MAX, self.managers.find_network(text)).await;
         let found = found.unwrap_or_else(|_| Err(failed("context deadline exceeded")))?;
-        Ok(Sought { id: wire::id(&found.id, "network.id")?, name: found.name, own: None })
+        Ok(Sought { id: found.id, name: found.name, own: None })
     }
 
     async fn disconnect_task(
@@ -158,12 +133,8 @@ impl Node {
         limit: Duration,
     ) -> Result<(), Fault> {
         let deadline = Instant::now() + limit;
-        let (tls, managers) = self.managers().await?;
-        let request = v1::DisconnectTaskRequest {
-            task: wire::bytes_of(task_of(id)?.0),
-            network: wire::bytes_of(network.0),
-        };
-        let asked = timeout_at(deadline, join::disconnect_task(&tls, &managers, &request)).await;
+        let request = self.managers.disconnect_task(task_of(id)?, network);
+        let asked = timeout_at(deadline, request).await;
         asked.unwrap_or_else(|_| Err(failed("context deadline exceeded")))?;
         let gone = self.network.until_connected(id, network, false, deadline).await;
         gone.map_err(|why| failed(&why))
@@ -187,7 +158,8 @@ impl Node {
         let known = match self.network.find(network) {
             // It is the cluster's, and the managers have not been heard since the daemon's start.
             Err(fault)
-                if fault.code == ErrorCode::NotFound && self.facts().await.node.is_some() =>
+                if fault.code == ErrorCode::NotFound
+                    && self.managers.info().await.node.is_some() =>
             {
                 self.find_in_cluster(network).await?
             }

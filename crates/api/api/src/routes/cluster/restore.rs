@@ -10,7 +10,8 @@ use docker_api::object::ClusterBackupStatus;
 use docker_api::{Answer, ApiRequest};
 use http_body_util::{BodyExt, Limited};
 use manager::Turn;
-use membership::{JoinOptions, Node};
+use membership::JoinOptions;
+use node::Node;
 use serde_json::{Value, json};
 use types::volume_policy::KEEP_DEFAULT;
 use types::{Availability, ClusterBackup, Fault, TaskSpec};
@@ -94,13 +95,13 @@ pub(crate) async fn restore(node: Arc<Node>, request: ApiRequest) -> Answer {
             membership::fetch_cluster_backup(from, credentials, &options.token).await?
         }
     };
-    let is_known = finish(async move { node.restore(options, file).await }).await?;
+    let is_known = finish(async move { node.membership.restore(options, file).await }).await?;
     Ok(docker_api::json(&json!({ "AddressIsKnown": is_known, "Source": source })))
 }
 
 pub(crate) async fn rejoin(node: Arc<Node>, request: ApiRequest) -> Answer {
     let address = request.query.get("address").to_owned();
-    finish(async move { node.rejoin(&address).await }).await?;
+    finish(async move { node.membership.rejoin(&address).await }).await?;
     Ok(docker_api::empty())
 }
 

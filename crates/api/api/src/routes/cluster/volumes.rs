@@ -5,11 +5,12 @@
 
 use std::sync::Arc;
 
+use backup::Snapshots;
 use docker_api::object::UNREADABLE_HEADER;
 use docker_api::{Answer, ApiRequest, Line, escaped};
 use manager::Turn;
 use manager::api::{JobRequest, find, settings_of};
-use membership::{Node, Snapshots};
+use node::Node;
 use serde_json::json;
 use types::{ErrorCode, Fault, NodeId, VolumeAction};
 
@@ -94,7 +95,7 @@ pub(crate) async fn backups(turn: Turn, request: ApiRequest) -> Answer {
         None => None,
     };
     let Some(connection) = connection else {
-        let read = membership::list_backups((*volume).clone(), turn.backup_keys(&volume)).await;
+        let read = node_volumes::list_backups((*volume).clone(), turn.backup_keys(&volume)).await;
         let hint = "the volume's node is unreachable, so the leader tried to read the backups";
         return listed(&read.map_err(|fault| fault.hint(hint))?);
     };
@@ -107,7 +108,7 @@ pub(crate) async fn backups(turn: Turn, request: ApiRequest) -> Answer {
 }
 
 pub(crate) async fn backups_here(node: Arc<Node>, request: ApiRequest) -> Answer {
-    listed(&node.volume_backups(&request.parameter).await?)
+    listed(&node.volumes.volume_backups(&request.parameter).await?)
 }
 
 fn listed(snapshots: &Snapshots) -> Answer {

@@ -11,9 +11,14 @@ pub(crate) mod logs;
 mod view;
 
 use docker_api::object::container_id_of;
-use membership::Node;
+use node::Node;
 use runtime::ContainerFacts;
-pub(crate) use standalone::find;
+
+/// Finds a container of this node by ID, name or ID prefix.
+pub(crate) fn find(node: &Node, reference: &str) -> Result<runtime::ContainerFacts, types::Fault> {
+    standalone::find(&node.runtime, reference)
+}
+
 use types::{ErrorCode, Fault};
 
 use super::system::is_running;

@@ -4,6 +4,7 @@
 //! Invariant: the stream ends when a reader falls too far behind, so that none is missed unnoticed.
 
 use std::future::ready;
+use std::sync::Arc;
 
 use base::{Millis, Timestamp};
 use docker_api::object::{Actor, Event};
@@ -11,8 +12,8 @@ use docker_api::{Answer, ApiRequest, Filters};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use manager::api;
+use node::Node;
 use serde_json::{Value, json};
-use standalone::Keeper;
 
 use crate::server::cluster_of;
 
@@ -84,8 +85,7 @@ impl EventSelection {
     }
 }
 
-pub(crate) async fn follow(keeper: Keeper, request: ApiRequest) -> Answer {
-    let node = keeper.node();
+pub(crate) async fn follow(node: Arc<Node>, request: ApiRequest) -> Answer {
     // Zero is the beginning of time, and not the absence of one.
     let moment = |name: &str| match request.query.get(name) {
         "" => Ok(None),
@@ -94,11 +94,11 @@ pub(crate) async fn follow(keeper: Keeper, request: ApiRequest) -> Answer {
     let filters = request.query.filters(FILTERS)?;
     let wanted = EventSelection { filters, since: moment("since")?, until: moment("until")? };
     let (past, coming): (Vec<api::Event>, BoxStream<'static, api::Event>) =
-        match cluster_of(node).await {
+        match cluster_of(&node).await {
             Ok(cluster) => cluster.events().follow(),
             Err(_) => (Vec::new(), futures::stream::pending().boxed()),
         };
-    let (own_past, own_coming) = keeper.events().follow();
+    let (own_past, own_coming) = node.events.follow();
     let mut past: Vec<Event> = past.into_iter().map(shown).chain(own_past).collect();
     past.sort_by_key(|event| event.time_nano);
     let first_ns = exact_ns(request.query.get("since")).unwrap_or(0);

@@ -9,11 +9,10 @@ use std::sync::Arc;
 use docker_api::object::container_id_of;
 use docker_api::{Answer, ApiRequest};
 use interfaces::runtime::{ContainerState, RuntimeError};
-use membership::Node;
+use node::Node;
 use runtime::{Attach, ExecConfig, Reader, Writer};
 use serde::Deserialize;
 use serde_json::json;
-use standalone::Keeper;
 use types::{ErrorCode, Fault};
 
 use super::containers::{find, find_running, is_named, refuse_paused};
@@ -55,10 +54,9 @@ struct ExecRequest {
     detach_keys: String,
 }
 
-pub(crate) async fn create(keeper: Keeper, mut request: ApiRequest) -> Answer {
-    let node = keeper.node();
+pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     let wanted: ExecRequest = request.json().await?;
-    let facts = find_running(node, &request.parameter)?;
+    let facts = find_running(&node, &request.parameter)?;
     refuse_paused(&facts, "exec")?;
     let action = action("exec_create", &wanted.cmd);
     Keys::parse(&wanted.detach_keys)?;
@@ -81,7 +79,7 @@ pub(crate) async fn create(keeper: Keeper, mut request: ApiRequest) -> Answer {
         detach_keys: wanted.detach_keys,
     };
     let id = node.runtime.create_exec(&facts.id, config).map_err(|error| fault(&error))?;
-    keeper.events().container(&facts, &action, &[("execID", &id)]);
+    node.events.container(&facts, &action, &[("execID", &id)]);
     Ok(docker_api::created(&json!({ "Id": id })))
 }
 
@@ -99,18 +97,17 @@ struct Start {
     console_size: Option<(u16, u16)>,
 }
 
-pub(crate) async fn start(keeper: Keeper, mut request: ApiRequest) -> Answer {
-    let node = keeper.node();
+pub(crate) async fn start(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     let start: Start = request.json().await?;
     let facts = node.runtime.exec(&request.parameter).map_err(|error| fault(&error))?;
     if facts.state != ContainerState::Created {
         let message = format!("exec command {} has already run", facts.id);
         return Err(Fault::new(ErrorCode::Conflict, message));
     }
-    let container = find_running(node, &facts.container)?;
+    let container = find_running(&node, &facts.container)?;
     refuse_paused(&container, "exec")?;
     let action = action("exec_start", &facts.config.args);
-    keeper.events().container(&container, &action, &[("execID", &facts.id)]);
+    node.events.container(&container, &action, &[("execID", &facts.id)]);
     let wanted = Attach {
         stdin: facts.config.stdin,
         stdout: !facts.config.without_stdout,
@@ -236,12 +233,12 @@ pub(crate) async fn resize(node: Arc<Node>, request: ApiRequest) -> Answer {
     Ok(docker_api::empty())
 }
 
-pub(crate) async fn resize_container(keeper: Keeper, request: ApiRequest) -> Answer {
-    let (node, (rows, columns)) = (keeper.node(), window(&request)?);
-    let facts = find_running(node, &request.parameter)?;
+pub(crate) async fn resize_container(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let (rows, columns) = window(&request)?;
+    let facts = find_running(&node, &request.parameter)?;
     node.runtime.resize(&facts.id, rows, columns).await.map_err(|error| fault(&error))?;
     let (height, width) = (rows.to_string(), columns.to_string());
-    keeper.events().container(&facts, "resize", &[("height", &height), ("width", &width)]);
+    node.events.container(&facts, "resize", &[("height", &height), ("width", &width)]);
     Ok(docker_api::empty())
 }
 

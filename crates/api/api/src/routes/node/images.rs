@@ -12,26 +12,25 @@ use docker_api::{Answer, ApiRequest, Failure};
 use futures::StreamExt;
 use http_body_util::BodyExt;
 use interfaces::runtime::{ImageRecord, PullItem, RegistryAuth, Runtime, RuntimeError};
+use node::Node;
 use serde_json::{Value, json};
 use types::{ErrorCode, Fault, ImageName};
 
 use super::space::{self, Layers};
 use super::{fault, sharing};
-use membership::Node;
-use standalone::Keeper;
 
 const FILTERS: &[&str] = &["before", "dangling", "label", "reference", "since", "until"];
 
 /// Emits an event of an image that is there, with its labels.
-pub(super) fn emit_of(keeper: &Keeper, action: &str, image: &ImageRecord, name: &str) {
+pub(super) fn emit_of(node: &Node, action: &str, image: &ImageRecord, name: &str) {
     let labels = summary(image, 0).labels;
     let labels = labels.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     let attributes: Vec<_> = labels.chain([("name", familiar(name))]).collect();
-    keeper.events().emit("image", action, &image.id, &attributes);
+    node.events.emit("image", action, &image.id, &attributes);
 }
 
-pub(super) fn emit(keeper: &Keeper, action: &str, id: &str, name: &str) {
-    keeper.events().emit("image", action, id, &[("name", familiar(name))]);
+pub(super) fn emit(node: &Node, action: &str, id: &str, name: &str) {
+    node.events.emit("image", action, id, &[("name", familiar(name))]);
 }
 
 fn names(list: &[String]) -> Vec<String> {
@@ -268,12 +267,11 @@ pub(super) fn login(request: &ApiRequest) -> Option<RegistryAuth> {
     RegistryAuth::read(request.headers().get("x-registry-auth")?.as_bytes())
 }
 
-pub(crate) async fn pull(keeper: Keeper, request: ApiRequest) -> Answer {
-    let node = keeper.node();
+pub(crate) async fn pull(node: Arc<Node>, request: ApiRequest) -> Answer {
     if !request.query.get("fromSrc").is_empty() {
-        return super::layers::import(keeper, request).await;
+        return super::layers::import(node, request).await;
     }
-    check_platform(node, &request)?;
+    check_platform(&node, &request)?;
     let (image, tag) = (request.query.get("fromImage"), request.query.get("tag"));
     if image.is_empty() {
         return Err(Fault::invalid("fromImage", "name an image, or an archive with fromSrc"));
@@ -294,9 +292,11 @@ pub(crate) async fn pull(keeper: Keeper, request: ApiRequest) -> Answer {
         id: name.tag.clone().or(name.digest.clone()).unwrap_or_default(),
         ..Progress::status(format!("Pulling from {}", name.path))
     };
-    let (node, names) = (Arc::clone(node), [reference]);
+    let sharing_node = Arc::clone(&node);
+    let names = [reference];
     let items = items.then(move |item| {
-        let (node, names) = (Arc::clone(&node), names.clone());
+        let node = Arc::clone(&sharing_node);
+        let names = names.clone();
         async move {
             if let Ok(PullItem::Done(_)) = item {
                 sharing::announce(&node, &names, None).await;
@@ -311,7 +311,7 @@ pub(crate) async fn pull(keeper: Keeper, request: ApiRequest) -> Answer {
                 vec![Progress::of(step.id, step.status, step.current, step.total)]
             }
             Ok(PullItem::Done(record)) => {
-                emit(&keeper, "pull", &shown, &name.repository());
+                emit(&node, "pull", &shown, &name.repository());
                 pulled(&record, before.as_ref(), &shown)
             }
             Err(error) => vec![Progress::failed(fault(&error).to_string())],
@@ -336,9 +336,8 @@ fn pulled(record: &ImageRecord, before: Option<&String>, name: &str) -> Vec<Prog
     digest.into_iter().chain([Progress::status(format!("Status: {what} {name}"))]).collect()
 }
 
-pub(crate) async fn load(keeper: Keeper, request: ApiRequest) -> Answer {
-    let node = keeper.node();
-    check_platform(node, &request)?;
+pub(crate) async fn load(node: Arc<Node>, request: ApiRequest) -> Answer {
+    check_platform(&node, &request)?;
     // Progress is only for those who ask for it, as docker's.
     let quiet = request.query.get("quiet").is_empty() || request.query.flag("quiet");
     let broken = |error: Failure| std::io::Error::other(error);
@@ -356,7 +355,7 @@ pub(crate) async fn load(keeper: Keeper, request: ApiRequest) -> Answer {
     let chunks = tokio_stream::wrappers::ReceiverStream::new(rx);
     let items = node.runtime.load_image(Box::pin(chunks));
     let lines = items.then(move |item| {
-        let keeper = keeper.clone();
+        let node = Arc::clone(&node);
         async move {
             futures::stream::iter(match item {
                 Ok(PullItem::Progress(_)) if quiet => Vec::new(),
@@ -364,8 +363,8 @@ pub(crate) async fn load(keeper: Keeper, request: ApiRequest) -> Answer {
                     vec![Progress::of(step.id, step.status, step.current, step.total)]
                 }
                 Ok(PullItem::Done(record)) => {
-                    emit_of(&keeper, "load", &record, &record.id);
-                    let warning = sharing::loaded(keeper.node(), &record).await;
+                    emit_of(&node, "load", &record, &record.id);
+                    let warning = sharing::loaded(&node, &record).await;
                     warning.into_iter().chain(loaded(&record)).collect()
                 }
                 Err(error) => vec![Progress::failed(fault(&error).to_string())],
@@ -389,9 +388,8 @@ fn loaded(record: &ImageRecord) -> Vec<Progress> {
 const CHUNKS_MAX: usize = 16;
 
 /// One image, or those that the query names.
-pub(crate) async fn save(keeper: Keeper, request: ApiRequest) -> Answer {
-    let node = keeper.node();
-    check_platform(node, &request)?;
+pub(crate) async fn save(node: Arc<Node>, request: ApiRequest) -> Answer {
+    check_platform(&node, &request)?;
     let mut names: Vec<String> = request.query.all("names").map(str::to_owned).collect();
     names.extend((!request.parameter.is_empty()).then(|| request.parameter.clone()));
     if names.is_empty() {
@@ -404,22 +402,22 @@ pub(crate) async fn save(keeper: Keeper, request: ApiRequest) -> Answer {
         error => fault(&error),
     })?;
     for name in &names {
-        if let Ok(image) = find(node, name).await {
-            emit_of(&keeper, "save", &image, &image.id);
+        if let Ok(image) = find(&node, name).await {
+            emit_of(&node, "save", &image, &image.id);
         }
     }
     Ok(docker_api::stream("application/x-tar", archive))
 }
 
-pub(crate) async fn tag(keeper: Keeper, request: ApiRequest) -> Answer {
-    let node = keeper.node();
-    let image = find(node, &request.parameter).await?;
+pub(crate) async fn tag(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let image = find(&node, &request.parameter).await?;
     let (repository, tag) = (request.query.get("repo"), request.query.get("tag"));
     let name = if tag.is_empty() { repository.to_owned() } else { format!("{repository}:{tag}") };
     let whole_name = read_name(&name)?.to_string();
     node.runtime.tag_image(&request.parameter, &name).await.map_err(|error| fault(&error))?;
-    emit_of(&keeper, "tag", &image, &whole_name);
-    let warning = sharing::announce(node, &[whole_name], node.origin_of_image(&image)).await;
+    emit_of(&node, "tag", &image, &whole_name);
+    let warning =
+        sharing::announce(&node, &[whole_name], node.image_sharing.origin_of_image(&image)).await;
     let mut response = docker_api::empty();
     *response.status_mut() = http::StatusCode::CREATED;
     Ok(sharing::with_warning(response, warning))
@@ -434,17 +432,16 @@ fn removed(lines: &[String]) -> Vec<Value> {
     lines.iter().map(one).collect()
 }
 
-pub(crate) async fn remove(keeper: Keeper, request: ApiRequest) -> Answer {
-    let node = keeper.node();
-    check_platform(node, &request)?;
-    let image = match find(node, &request.parameter).await {
+pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
+    check_platform(&node, &request)?;
+    let image = match find(&node, &request.parameter).await {
         Ok(image) => image,
-        Err(missing) => return sharing::remove_elsewhere(node, &request.parameter, missing).await,
+        Err(missing) => return sharing::remove_elsewhere(&node, &request.parameter, missing).await,
     };
     let force = request.query.flag("force");
     // Removing one of several names keeps the image.
     if !force && image.references.len() <= 1 {
-        node.check_spare_removal(&image).await?;
+        node.image_sharing.check_spare_removal(&image).await?;
     }
     let lines = node.runtime.remove_image(&request.parameter, force).await;
     let lines = lines.map_err(|error| match error {
@@ -453,55 +450,60 @@ pub(crate) async fn remove(keeper: Keeper, request: ApiRequest) -> Answer {
         error => fault(&error),
     })?;
     for name in lines.iter().filter_map(|line| line.strip_prefix("Untagged: ")) {
-        emit(&keeper, "untag", &image.id, name);
+        emit(&node, "untag", &image.id, name);
     }
     if lines.iter().any(|line| line.starts_with("Deleted: ")) {
-        emit(&keeper, "delete", &image.id, &image.id);
+        emit(&node, "delete", &image.id, &image.id);
     }
     let mut names = sharing::untagged(&lines);
     // An older image of the name says nothing about the one that the cluster has now.
-    names.retain(|name| node.shared_image(name).is_none_or(|record| record.id == image.id));
-    sharing::announce(node, &names, None).await;
+    names.retain(|name| {
+        node.image_sharing.shared_image(name).is_none_or(|record| record.id == image.id)
+    });
+    sharing::announce(&node, &names, None).await;
     Ok(docker_api::json(&removed(&lines)))
 }
 
-pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
-    let node = keeper.node();
+pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> Answer {
     let filters = request.query.filters(&["dangling", "label", "label!", "until"])?;
     let only_dangling = filters.flag("dangling")?.unwrap_or(true);
     let until = docker_api::until(&filters, node.now())?;
-    let mut images = summaries(node).await?;
+    let mut images = summaries(&node).await?;
     images.retain(|image| {
         filters.labels("label", &image.labels)
             && (filters.values("label!").is_empty() || !filters.labels("label!", &image.labels))
             && until.is_none_or(|until| image.created * 1_000 < until.0)
     });
     let among: Vec<String> = images.into_iter().map(|image| image.id).collect();
-    let pruned = node.prune_images(&among, !only_dangling).await;
+    let pruned = node.image_sharing.prune_images(&among, !only_dangling).await;
     let (lines, bytes) = pruned.map_err(|error| fault(&error))?;
     let report = json!({ "ImagesDeleted": removed(&lines), "SpaceReclaimed": bytes });
     let ids = lines.iter().filter_map(|line| line.strip_prefix("Deleted: "));
     let ids: Vec<String> = ids.map(str::to_owned).collect();
-    ids.iter().for_each(|id| emit(&keeper, "delete", id, id));
-    keeper.events().pruned("image", bytes);
+    ids.iter().for_each(|id| emit(&node, "delete", id, id));
+    node.events.pruned("image", bytes);
     Ok(docker_api::pruned(&request, &ids, &report))
 }
 
 pub(crate) async fn distribution(node: Arc<Node>, request: ApiRequest) -> Answer {
     let name = read_name(&request.parameter)?;
     let reference = &request.parameter;
-    if let Some(built) = node.trusted_image(reference).and_then(sharing::distribution) {
+    if let Some(built) = node.image_sharing.trusted_image(reference).and_then(sharing::distribution)
+    {
         return Ok(docker_api::json(&built));
     }
     let whole_name = name.to_string();
     let lookup = node.runtime.look_up(&whole_name, login(&request));
-    let found = match node.fallback_image(reference).await.and_then(sharing::distribution) {
-        Some(of_worker) => match tokio::time::timeout(membership::REGISTRY_MAX, lookup).await {
-            Ok(Ok(found)) => found,
-            Ok(Err(_)) | Err(_) => return Ok(docker_api::json(&of_worker)),
-        },
-        None => lookup.await.map_err(|error| fault(&error))?,
-    };
+    let found =
+        match node.image_sharing.fallback_image(reference).await.and_then(sharing::distribution) {
+            Some(of_worker) => {
+                match tokio::time::timeout(image_sharing::REGISTRY_MAX, lookup).await {
+                    Ok(Ok(found)) => found,
+                    Ok(Err(_)) | Err(_) => return Ok(docker_api::json(&of_worker)),
+                }
+            }
+            None => lookup.await.map_err(|error| fault(&error))?,
+        };
     let platform = |(architecture, os): (String, String)| {
         [("architecture".to_owned(), architecture), ("os".to_owned(), os)].into()
     };

@@ -17,21 +17,19 @@ use futures::{StreamExt, TryStreamExt};
 use http::{HeaderValue, Method};
 use http_body_util::BodyExt;
 use interfaces::runtime::RuntimeError;
-use membership::Node;
+use node::Node;
 use runtime::{PathFacts, Usage};
 use serde_json::json;
-use standalone::Keeper;
 use types::{ErrorCode, Fault};
 
 use super::containers::{find, find_running, long_id};
 use super::fault;
 
-pub(crate) async fn top(keeper: Keeper, request: ApiRequest) -> Answer {
-    let node = keeper.node();
-    let facts = find_running(node, &request.parameter)?;
+pub(crate) async fn top(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let facts = find_running(&node, &request.parameter)?;
     let listed = node.runtime.processes(&facts.id, request.query.get("ps_args")).await;
     let listed = listed.map_err(|error| fault(&error))?;
-    keeper.events().container(&facts, "top", &[]);
+    node.events.container(&facts, "top", &[]);
     Ok(docker_api::json(&json!({ "Titles": listed.titles, "Processes": listed.rows })))
 }
 
@@ -143,9 +141,8 @@ fn cpu(usage: &Usage) -> Cpu {
 }
 
 /// An archive of a path; of `HEAD` only what is there, which a header says.
-pub(crate) async fn copy_out(keeper: Keeper, request: ApiRequest) -> Answer {
-    let node = keeper.node();
-    let facts = find(node, &request.parameter)?;
+pub(crate) async fn copy_out(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let facts = find(&node, &request.parameter)?;
     let path = request.query.get("path").to_owned();
     let found =
         node.runtime.path_facts(&facts.id, &path).await.map_err(of_path(&facts.name, &path))?;
@@ -153,7 +150,7 @@ pub(crate) async fn copy_out(keeper: Keeper, request: ApiRequest) -> Answer {
         true => docker_api::empty(),
         false => {
             let archive = node.runtime.copy_out(&facts.id, &path).await;
-            keeper.events().container(&facts, "archive-path", &[]);
+            node.events.container(&facts, "archive-path", &[]);
             docker_api::stream("application/x-tar", archive.map_err(|error| fault(&error))?)
         }
     };
@@ -209,16 +206,15 @@ fn go_mode(mode: u32) -> u32 {
     special.fold(kind | mode & 0o777, |all, (_, bit)| all | 1 << bit)
 }
 
-pub(crate) async fn copy_in(keeper: Keeper, request: ApiRequest) -> Answer {
-    let node = keeper.node();
-    let facts = find(node, &request.parameter)?;
+pub(crate) async fn copy_in(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let facts = find(&node, &request.parameter)?;
     let path = request.query.get("path").to_owned();
     let own = request.query.flag("copyUIDGID");
     let body = request.into_body().into_data_stream();
     let archive = body.map_err(std::io::Error::other);
     let copied = node.runtime.copy_in(&facts.id, &path, own, Box::pin(archive)).await;
     copied.map_err(of_path(&facts.name, &path))?;
-    keeper.events().container(&facts, "extract-to-dir", &[]);
+    node.events.container(&facts, "extract-to-dir", &[]);
     Ok(docker_api::empty())
 }
 

@@ -3,65 +3,68 @@
 //! Owns: their queries and events. Does not know: layers and archives.
 //! Invariant: a container that `commit` pauses runs on afterwards, whatever the result.
 
+use std::sync::Arc;
+
 use docker_api::object::create::Config;
 use docker_api::object::{Progress, familiar};
 use docker_api::{Answer, ApiRequest, Query};
 use futures::{StreamExt, TryStreamExt};
 use http_body_util::BodyExt;
+use node::Node;
 use runtime::{ContainerFacts, NewImage};
 use serde_json::{Value, json};
-use standalone::{Keeper, find};
 use types::{Fault, ImageOrigin};
 
+use super::containers::find;
 use super::inside::bare_fault;
 use super::{about, fault, finish, images, sharing};
 
-pub(crate) async fn changes(keeper: Keeper, request: ApiRequest) -> Answer {
-    let facts = find(keeper.node(), &request.parameter)?;
-    let all = keeper.node().runtime.changes(&facts.id).await.map_err(|error| fault(&error))?;
+pub(crate) async fn changes(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let facts = find(&node, &request.parameter)?;
+    let all = node.runtime.changes(&facts.id).await.map_err(|error| fault(&error))?;
     let all: Vec<Value> =
         all.iter().map(|(path, kind)| json!({ "Path": path, "Kind": kind })).collect();
     Ok(docker_api::json(&(!all.is_empty()).then_some(all)))
 }
 
-pub(crate) async fn export(keeper: Keeper, request: ApiRequest) -> Answer {
-    let facts = find(keeper.node(), &request.parameter)?;
-    let archive = keeper.node().runtime.export(&facts.id).await.map_err(|error| fault(&error))?;
-    keeper.events().container(&facts, "export", &[]);
+pub(crate) async fn export(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let facts = find(&node, &request.parameter)?;
+    let archive = node.runtime.export(&facts.id).await.map_err(|error| fault(&error))?;
+    node.events.container(&facts, "export", &[]);
     Ok(docker_api::stream("application/x-tar", archive))
 }
 
-pub(crate) async fn commit(keeper: Keeper, mut request: ApiRequest) -> Answer {
+pub(crate) async fn commit(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     about(&request, request.query.get("container"));
-    let facts = find(keeper.node(), request.query.get("container"))?;
+    let facts = find(&node, request.query.get("container"))?;
     let mut config = Config::parse(request.document().await?)?;
-    standalone::request::merge_config(&mut config, config_of(&keeper, &facts).await?)?;
+    standalone::request::merge_config(&mut config, config_of(&node, &facts).await?)?;
     let query = &request.query;
     let image = NewImage { config: json!(config), ..new_image(query, "comment")? };
     let pauses = query.get("pause").is_empty() || query.flag("pause");
     let committed = finish(async move {
         let (comment, reference) = (image.comment.clone(), image.reference.clone());
         // One that stands or is paused refuses, and needs no pause.
-        let paused = match keeper.get(&facts.id).filter(|_| pauses) {
-            Some(container) => keeper.pause(&container).await.ok().map(|()| container),
+        let paused = match node.containers.get(&facts.id).filter(|_| pauses) {
+            Some(container) => node.containers.pause(&container).await.ok().map(|()| container),
             None => None,
         };
-        let made = keeper.node().runtime.commit(&facts.id, image).await;
+        let made = node.runtime.commit(&facts.id, image).await;
         if let Ok(image) = &made {
             let id = &image.id;
-            images::emit_of(&keeper, "create", image, id);
-            reference.iter().for_each(|name| images::emit_of(&keeper, "tag", image, name));
+            images::emit_of(&node, "create", image, id);
+            reference.iter().for_each(|name| images::emit_of(&node, "tag", image, name));
             let name = reference.as_deref().map_or("", familiar);
             let more = [("comment", comment.as_str()), ("imageID", id), ("imageRef", name)];
-            keeper.events().container(&facts, "commit", &more);
+            node.events.container(&facts, "commit", &more);
         }
         if let Some(container) = paused {
             // Somebody may have stopped it meanwhile.
-            let _ = keeper.unpause(&container).await;
+            let _ = node.containers.unpause(&container).await;
         }
         let image = made.map_err(bare_fault)?;
         let warning =
-            sharing::announce(keeper.node(), reference.as_slice(), Some(ImageOrigin::Built)).await;
+            sharing::announce(&node, reference.as_slice(), Some(ImageOrigin::Built)).await;
         Ok((image.id, warning))
     });
     let (id, warning) = committed.await?;
@@ -69,17 +72,15 @@ pub(crate) async fn commit(keeper: Keeper, mut request: ApiRequest) -> Answer {
 }
 
 /// The settings that the new image inherits. A task gives those of its image.
-async fn config_of(keeper: &Keeper, facts: &ContainerFacts) -> Result<Config, Fault> {
-    match keeper.get(&facts.id) {
+async fn config_of(node: &Node, facts: &ContainerFacts) -> Result<Config, Fault> {
+    match node.containers.get(&facts.id) {
         Some(container) => Ok(container.settings().config.clone()),
-        None => {
-            standalone::request::image_config(&images::find(keeper.node(), &facts.image_id).await?)
-        }
+        None => standalone::request::image_config(&images::find(&node, &facts.image_id).await?),
     }
 }
 
-pub(super) async fn import(keeper: Keeper, request: ApiRequest) -> Answer {
-    let (runtime, source) = (&keeper.node().runtime, request.query.get("fromSrc").to_owned());
+pub(super) async fn import(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let (runtime, source) = (&node.runtime, request.query.get("fromSrc").to_owned());
     let mut image = new_image(&request.query, "message")?;
     if image.comment.is_empty() {
         image.comment = format!("Imported from {source}");
@@ -89,10 +90,9 @@ pub(super) async fn import(keeper: Keeper, request: ApiRequest) -> Answer {
         url => runtime.download(url).await.map_err(|error| fault(&error))?,
     };
     let image = runtime.import_image(archive, image).await.map_err(bare_fault)?;
-    image.references.iter().for_each(|name| images::emit_of(&keeper, "tag", &image, name));
-    images::emit_of(&keeper, "import", &image, &image.id);
-    let warning =
-        sharing::announce(keeper.node(), &image.references, Some(ImageOrigin::Built)).await;
+    image.references.iter().for_each(|name| images::emit_of(&node, "tag", &image, name));
+    images::emit_of(&node, "import", &image, &image.id);
+    let warning = sharing::announce(&node, &image.references, Some(ImageOrigin::Built)).await;
     let lines = docker_api::lines(futures::stream::iter([Progress::status(image.id)]));
     Ok(sharing::with_warning(lines, warning))
 }

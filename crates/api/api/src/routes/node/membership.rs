@@ -12,7 +12,8 @@ use docker_api::{Answer, ApiRequest};
 use manager::api::settings_of;
 use types::{Caller, ClusterSpec, ErrorCode, Fault};
 
-use membership::{InitOptions, JoinOptions, Node};
+use membership::{InitOptions, JoinOptions};
+use node::Node;
 
 use super::finish;
 use crate::caller::caller_of;
@@ -45,7 +46,7 @@ pub(crate) async fn init(node: Arc<Node>, mut request: ApiRequest) -> Answer {
         force_new_cluster: anew,
     };
     let made = finish(async move {
-        let made = node.init(options).await?;
+        let made = node.membership.init(options).await?;
         if anew {
             change_settings(&node, wanted, &caller).await?;
         }
@@ -113,19 +114,19 @@ pub(crate) async fn join(node: Arc<Node>, mut request: ApiRequest) -> Answer {
         data_path_addr: join.data_path_addr,
         availability: join.availability,
     };
-    finish(async move { node.join(options).await }).await?;
+    finish(async move { node.membership.join(options).await }).await?;
     Ok(docker_api::empty())
 }
 
 pub(crate) async fn leave(node: Arc<Node>, request: ApiRequest) -> Answer {
     let force = request.query.flag("force");
-    finish(async move { node.leave(force).await }).await?;
+    finish(async move { node.membership.leave(force).await }).await?;
     Ok(docker_api::empty())
 }
 
 pub(crate) async fn unlock(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     let UnlockKey { unlock_key } = request.json().await?;
-    finish(async move { node.unlock(&unlock_key).await }).await?;
+    finish(async move { node.membership.unlock(&unlock_key).await }).await?;
     Ok(docker_api::empty())
 }
 

@@ -15,9 +15,8 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 use types::{ErrorCode, Fault, NetworkId};
 
-use membership::Node;
+use node::Node;
 use node_network::{NetworkContainer, NetworkFilter, NetworkView, TunnelTo, Wishes};
-use standalone::Keeper;
 
 use super::{about, finish};
 use crate::routes::cluster::networks::prune_filter;
@@ -124,7 +123,7 @@ pub(crate) async fn list(server: Server, request: ApiRequest) -> Answer {
         types: filters.values("type").to_vec(),
         dangling: filters.flag("dangling")?,
     };
-    let here = server.node().network().list(&own);
+    let here = server.node().network.list(&own);
     let mut networks: Vec<Network> = here.iter().map(shown).collect();
     let query = escaped(request.query.get("filters"));
     let path = format!("/networks?filters={query}");
@@ -159,7 +158,7 @@ async fn find(
     headers: &HeaderMap,
 ) -> Result<KnownNetwork, Fault> {
     let (scope, verbose) = (query.get("scope"), query.strict_flag("verbose")?);
-    let here = server.node().network().get(name).await;
+    let here = server.node().network.get(name).await;
     let path = format!("/networks/{}?verbose={verbose}", escaped(name));
     let there = of_cluster::<Network>(server, (Method::GET, &path), headers).await;
     let here = match here {
@@ -217,7 +216,7 @@ pub(crate) async fn create(server: Server, mut request: ApiRequest) -> Answer {
     if wanted.is_of_cluster() {
         let cluster = server.cluster().await?;
         // Docker's words. The other way round the node refuses it.
-        let known = node.network().get(&wanted.name).await.ok();
+        let known = node.network.get(&wanted.name).await.ok();
         let known = known.map(|view| shown(&view));
         let is_same = |own: &Network| own.name.eq_ignore_ascii_case(&wanted.name);
         if known.is_some_and(|own| own.scope == "local" && is_same(&own)) {
@@ -230,7 +229,7 @@ pub(crate) async fn create(server: Server, mut request: ApiRequest) -> Answer {
     }
     let spec = wanted.spec()?;
     let (name, driver) = (spec.name.clone(), spec.driver.name());
-    let id = finish(async move { node.create_network(spec).await.map_err(forbidden) })
+    let id = finish(async move { node.attacher.create_network(spec).await.map_err(forbidden) })
         .await?
         .to_string();
     emit(&server, "create", &id, (&name, driver));
@@ -247,7 +246,7 @@ pub(crate) async fn remove(server: Server, request: ApiRequest) -> Answer {
             }
             let node = Arc::clone(server.node());
             let id = network.id.clone();
-            finish(async move { node.network().remove(&id).await.map_err(forbidden) }).await?;
+            finish(async move { node.network.remove(&id).await.map_err(forbidden) }).await?;
             emit(&server, "destroy", &network.id, (&network.name, &network.driver));
             Ok(docker_api::no_content())
         }
@@ -266,7 +265,7 @@ pub(crate) fn for_services(node: &Node, fault: Fault) -> Fault {
         fault.message.strip_prefix("network ").and_then(|rest| rest.strip_suffix(" not found"));
     let own = name.filter(|name| {
         (fault.code, fault.field.as_str()) == (ErrorCode::NotFound, "--network")
-            && matches!(node.network().find(name), Ok(node_network::KnownNetwork::Own(_)))
+            && matches!(node.network.find(name), Ok(node_network::KnownNetwork::Own(_)))
     });
     let Some(name) = own else { return fault };
     let message = format!(
@@ -285,12 +284,12 @@ struct PruneReport {
 pub(crate) async fn prune(server: Server, request: ApiRequest) -> Answer {
     let filter = prune_filter(&request.query, server.node().now())?;
     let node = Arc::clone(server.node());
-    let before = node.network().list(&NetworkFilter::default());
-    let mut names = finish(async move { node.network().prune(&filter).await }).await?;
+    let before = node.network.list(&NetworkFilter::default());
+    let mut names = finish(async move { node.network.prune(&filter).await }).await?;
     for gone in before.iter().map(shown).filter(|one| names.contains(&one.name)) {
         emit(&server, "destroy", &gone.id, (&gone.name, &gone.driver));
     }
-    server.keeper().events().pruned("network", 0);
+    server.node().events.pruned("network", 0);
     let path = format!("/networks/prune?filters={}", escaped(request.query.get("filters")));
     let there =
         of_cluster::<PruneReport>(&server, (Method::POST, &path), request.headers()).await?;
@@ -306,7 +305,7 @@ fn container(node: &Node, text: &str) -> String {
 
 /// Emits an event of one of the node's own networks; managers tell those of the cluster's.
 fn emit(server: &Server, action: &str, id: &str, (name, driver): (&str, &str)) {
-    server.keeper().events().emit("network", action, id, &[("name", name), ("type", driver)]);
+    server.node().events.emit("network", action, id, &[("name", name), ("type", driver)]);
 }
 
 /// The body of `connect`, with all that a standalone container can have.
@@ -316,30 +315,30 @@ struct ConnectStandalone {
     endpoint_config: EndpointSettings,
 }
 
-pub(crate) async fn connect(keeper: Keeper, mut request: ApiRequest) -> Answer {
+pub(crate) async fn connect(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     let body = request.document().await?;
     let Connect { container: name, endpoint_config } = docker_api::of_value(body.clone())?;
-    let (network, id) = (request.parameter, container(keeper.node(), &name));
+    let (network, id) = (request.parameter, container(&node, &name));
     let connected = finish(async move {
-        if let Some(container) = keeper.get(&id) {
+        if let Some(container) = node.containers.get(&id) {
             let ConnectStandalone { endpoint_config } = docker_api::of_value(body)?;
-            return keeper.connect(&container, &network, endpoint_config).await;
+            return node.containers.connect(&container, &network, endpoint_config).await;
         }
         endpoint_config.refuse_absent()?;
         let (addresses, aliases) = (endpoint_config.ipam_config, endpoint_config.aliases);
         let wishes = Wishes::parse(&addresses.ipv4_address, &addresses.ipv6_address, aliases)?;
-        keeper.node().connect_network(&network, &id, wishes).await
+        node.attacher.connect_network(&node.runtime, &network, &id, wishes).await
     });
     connected.await.map(|()| docker_api::empty())
 }
 
-pub(crate) async fn disconnect(keeper: Keeper, mut request: ApiRequest) -> Answer {
+pub(crate) async fn disconnect(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     let Disconnect { container: name, force } = request.json().await?;
-    let (network, id) = (request.parameter, container(keeper.node(), &name));
+    let (network, id) = (request.parameter, container(&node, &name));
     let disconnected = finish(async move {
-        match keeper.get(&id) {
-            Some(container) => keeper.disconnect(&container, &network).await,
-            None => keeper.node().disconnect_network(&network, &id, force).await,
+        match node.containers.get(&id) {
+            Some(container) => node.containers.disconnect(&container, &network).await,
+            None => node.attacher.disconnect_network(&network, &id, force).await,
         }
     });
     disconnected.await.map(|()| docker_api::empty())

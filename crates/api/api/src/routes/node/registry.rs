@@ -9,19 +9,17 @@ use docker_api::object::{Progress, familiar};
 use docker_api::{Answer, ApiRequest};
 use futures::StreamExt;
 use interfaces::runtime::RuntimeError;
-use membership::Node;
+use node::Node;
 use runtime::{PushItem, SearchResult};
 use serde_json::json;
-use standalone::Keeper;
 use types::{ErrorCode, Fault};
 
 use super::fault;
 use super::images::{check_platform, emit, login, read_name};
 
 /// Without a tag all tags of the repository.
-pub(crate) async fn push(keeper: Keeper, request: ApiRequest) -> Answer {
-    let node = keeper.node();
-    check_platform(node, &request)?;
+pub(crate) async fn push(node: Arc<Node>, request: ApiRequest) -> Answer {
+    check_platform(&node, &request)?;
     let mut reference = request.parameter.clone();
     let repository = read_name(&reference)?.repository();
     if !request.query.get("tag").is_empty() {
@@ -42,7 +40,7 @@ pub(crate) async fn push(keeper: Keeper, request: ApiRequest) -> Answer {
                 vec![json!(Progress::of(step.id, step.status, step.current, step.total))]
             }
             Ok(PushItem::Pushed { tag, digest, size }) => {
-                emit(&keeper, "push", &format!("{}:{tag}", familiar(&repository)), &repository);
+                emit(&node, "push", &format!("{}:{tag}", familiar(&repository)), &repository);
                 let result = json!({ "Tag": tag, "Digest": digest, "Size": size });
                 vec![
                     json!(Progress::status(format!("{tag}: digest: {digest} size: {size}"))),

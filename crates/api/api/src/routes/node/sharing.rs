@@ -9,7 +9,7 @@ use docker_api::object::{Descriptor, Distribution, Progress, familiar};
 use docker_api::{Answer, ApiRequest, Body};
 use http::{HeaderValue, Response};
 use interfaces::runtime::ImageRecord;
-use membership::Node;
+use node::Node;
 use serde_json::json;
 use types::{ErrorCode, Fault, ImageOrigin, NodeRole, SharedImage};
 
@@ -22,8 +22,8 @@ pub(super) async fn announce(
     let mut warning = None;
     for name in names {
         let announced = match origin {
-            Some(origin) => node.share_image(name, origin).await,
-            None => node.withdraw_image(name).await,
+            Some(origin) => node.image_sharing.share_image(name, origin).await,
+            None => node.image_sharing.withdraw_image(name).await,
         };
         if let Err(fault) = announced {
             tracing::warn!(image = name, %fault, "the name is not announced");
@@ -46,7 +46,7 @@ pub(super) fn with_warning(
 
 /// Shares the names of a loaded image. Its record also lists those that it had before.
 pub(super) async fn loaded(node: &Node, image: &ImageRecord) -> Option<Progress> {
-    let is_pulled = node.origin_of_image(image).is_none();
+    let is_pulled = node.image_sharing.origin_of_image(image).is_none();
     announce(node, &image.references, (!is_pulled).then_some(ImageOrigin::Loaded)).await
 }
 
@@ -58,12 +58,13 @@ pub(super) fn untagged(lines: &[String]) -> Vec<String> {
 
 /// Removes a name of the cluster that this node does not have: its own node may be gone.
 pub(super) async fn remove_elsewhere(node: &Node, name: &str, missing: Fault) -> Answer {
-    let record = node.shared_image(name).filter(|record| record.is_current).ok_or(missing)?;
-    if !node.may_withdraw(&record) {
+    let record =
+        node.image_sharing.shared_image(name).filter(|record| record.is_current).ok_or(missing)?;
+    if !node.image_sharing.may_withdraw(&record) {
         let message = format!("{} belongs to another node", familiar(&record.name));
         return Err(Fault::new(ErrorCode::PermissionDenied, message).hint("remove it on a manager"));
     }
-    node.withdraw_image(&record.name).await?;
+    node.image_sharing.withdraw_image(&record.name).await?;
     Ok(docker_api::json(&json!([{ "Untagged": familiar(&record.name) }])))
 }
 
@@ -86,7 +87,7 @@ pub(super) fn distribution(record: SharedImage) -> Option<Distribution> {
 pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
     let name = &request.parameter;
     let missing = || Fault::new(ErrorCode::NotFound, format!("no node has built or loaded {name}"));
-    let record = node.shared_image(name).ok_or_else(missing)?;
+    let record = node.image_sharing.shared_image(name).ok_or_else(missing)?;
     let keepers: Vec<String> = record.keepers.iter().map(ToString::to_string).collect();
     Ok(docker_api::json(&json!({
         "Id": record.id, "Origin": record.origin, "Keepers": keepers,

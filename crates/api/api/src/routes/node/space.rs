@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use docker_api::object::ImageSummary;
 use docker_api::{Answer, ApiRequest};
-use membership::Node;
+use node::Node;
 use serde_json::{Value, json};
 use types::{ErrorCode, Fault};
 
@@ -46,7 +46,7 @@ pub(crate) async fn disk_usage(server: Server, request: ApiRequest) -> Answer {
         form.add(&mut shown, "Image", json!(images), usage);
     }
     if wants("container") {
-        let all = containers::list::with_sizes(server.keeper()).await;
+        let all = containers::list::with_sizes(server.node()).await;
         let mut usage = Usage::default();
         for (one, is_active) in &all {
             usage.add(one["SizeRw"].as_u64().unwrap_or(0), *is_active);

@@ -10,19 +10,22 @@ use std::sync::Arc;
 use docker_api::object::{Component, Info, LocalSwarm, Peer, Platform, Plugins, Version};
 use docker_api::{Answer, ApiRequest};
 use http::HeaderValue;
+use interfaces::membership::MembershipInfo;
+use interfaces::membership::MembershipView as _;
 use interfaces::runtime::{ContainerState, RegistryAuth};
+use membership::Standing;
+use node::Node;
 use serde_json::json;
 use types::{ErrorCode, Fault, NetworkDriver};
 
 use super::images;
 use crate::routes::cluster::settings;
-use membership::{Facts, Node, Standing};
 
 /// Docker version whose features the API has: clients compare it.
 const DOCKER_VERSION: &str = "29.8.0";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-fn state(facts: &Facts) -> &'static str {
+fn state(facts: &MembershipInfo) -> &'static str {
     match () {
         () if facts.locked => "locked",
         () if !facts.error.is_empty() || facts.removed => "error",
@@ -34,7 +37,7 @@ fn state(facts: &Facts) -> &'static str {
 }
 
 pub(crate) async fn ping(node: Arc<Node>, _: ApiRequest) -> Answer {
-    let facts = node.facts_now();
+    let facts = node.status.info_now();
     let swarm = match facts.as_ref().map(|facts| (state(facts), facts.manager)) {
         None => "pending",
         Some(("active", true)) => "active/manager",
@@ -164,7 +167,7 @@ pub(crate) fn is_running(state: &ContainerState) -> bool {
 
 /// The membership, with what a manager knows of the cluster from its own copy.
 async fn swarm(node: &Node) -> (LocalSwarm, Vec<String>) {
-    let facts = node.facts().await;
+    let facts = node.status.info().await;
     let local_node_state = state(&facts).to_owned();
     let error = match facts.removed {
         true => "this node was removed from the cluster; run `shoal swarm leave`".to_owned(),
@@ -182,7 +185,7 @@ async fn swarm(node: &Node) -> (LocalSwarm, Vec<String>) {
     let mut peers: Vec<Peer> =
         facts.managers.into_iter().map(|addr| Peer { node_id: String::new(), addr }).collect();
     let mut warnings = Vec::new();
-    if let Standing::Manager(cluster) = node.standing().await
+    if let Standing::Manager(cluster) = node.status.standing().await
         && cluster.is_whole()
     {
         let view = cluster.snapshot();

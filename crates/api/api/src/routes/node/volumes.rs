@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use docker_api::{Answer, ApiRequest};
-use membership::Node;
+use interfaces::membership::MembershipView as _;
+use node::Node;
 use runtime::Volume;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use standalone::Keeper;
 use types::last_copy::{self, Deletion, Permit};
 use types::{ErrorCode, Fault, Labels, VolumePolicy};
 
@@ -96,7 +96,7 @@ fn check_policy(node: &Node, wanted: &VolumeRequest) -> Result<(), Fault> {
     let Some(label) = policy.protection() else { return Ok(()) };
     let known = find(node, &wanted.name).ok().map(|known| VolumePolicy::parse(&known.labels).ok());
     let problem = match known {
-        _ if node.facts_now().is_some_and(|facts| !facts.member) => {
+        _ if node.status.info_now().is_some_and(|facts| !facts.member) => {
             "copies and backups need a swarm: run `shoal swarm init` first"
         }
         _ if wanted.name.is_empty() => "give the volume a name",
@@ -128,18 +128,18 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
 }
 
 /// As docker's: those without a name, unless all are wanted, as clients before 1.42 do.
-pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
-    let node = keeper.node();
+pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> Answer {
     let filters = request.query.filters(PRUNE_FILTERS)?;
     let all = filters.flag("all")?.unwrap_or(false) || request.version() < (1, 42);
     let (mut removed, mut bytes) = (Vec::new(), 0);
     for volume in node.runtime.volumes().map_err(|error| fault(&error))? {
         // While no manager is connected, any volume of the cluster may belong to a service.
         let is_unknown = node
-            .facts_now()
+            .status
+            .info_now()
             .is_none_or(|facts| !facts.error.is_empty() || facts.member && !facts.connected);
         let is_followed =
-            node.is_volume_followed(&volume.name) || is_unknown && volume.mark.is_some();
+            node.volumes.is_volume_followed(&volume.name) || is_unknown && volume.mark.is_some();
         let deletion = Deletion::Prune { is_followed, is_retained: volume.kept.is_some() };
         let Ok(permit) = last_copy::check(deletion) else { continue };
         let wanted = (all || volume.anonymous)
@@ -155,7 +155,7 @@ pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
             bytes += size;
         }
     }
-    keeper.events().pruned("volume", bytes);
+    node.events.pruned("volume", bytes);
     let report = json!({ "VolumesDeleted": removed, "SpaceReclaimed": bytes });
     Ok(docker_api::pruned(&request, &removed, &report))
 }

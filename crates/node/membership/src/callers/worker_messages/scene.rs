@@ -93,11 +93,11 @@ impl TestNode {
     }
 
     pub(super) async fn ask_for_peer(&self, request: &v1::PeerRequest) -> v1::PeerReply {
-        let protocol = manager::peers::PROTOCOL;
+        let protocol = peers::protocol::PROTOCOL;
         let connector = pki::connector_for(&self.tls, ExpectedPeer::default(), protocol).unwrap();
         let mut stream: interfaces::peers::PeerStream =
             Box::new(connector.open(&self.address).await.unwrap());
-        manager::peers::ask(&mut stream, request).await.unwrap()
+        peers::protocol::ask(&mut stream, request).await.unwrap()
     }
 }
 

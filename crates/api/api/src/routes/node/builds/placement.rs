@@ -10,6 +10,7 @@ use buildkit::{Failure, Placement, RemoteBuilder};
 use docker_api::{Answer, ApiRequest, Body, Line};
 use futures::{FutureExt, StreamExt};
 use http::{Request, Uri};
+use interfaces::membership::MembershipView as _;
 use manager::Turn;
 use membership::Standing;
 use types::wishes::BUILDER;
@@ -34,9 +35,9 @@ pub(super) fn for_request(server: Server, request: &ApiRequest) -> Placement {
 }
 
 async fn place(server: Server, caller: Arc<Caller>) -> anyhow::Result<Option<RemoteBuilder>> {
-    let Standing::Manager(cluster) = server.node().standing_now() else { return Ok(None) };
+    let Standing::Manager(cluster) = server.node().status.standing_now() else { return Ok(None) };
     let view = cluster.snapshot();
-    let own = server.node().facts().await.node.and_then(|id| view.node(id));
+    let own = server.node().status.info().await.node.and_then(|id| view.node(id));
     let Some(own) = own.filter(|own| view.nodes().any(|node| builds_for(node, own))) else {
         return Ok(None);
     };

@@ -5,6 +5,7 @@
 
 use std::convert::Infallible;
 use std::future::ready;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use docker_api::{Answer, ApiRequest, Stream};
@@ -12,11 +13,12 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use interfaces::runtime::{LogOptions, LogStream, Runtime};
+use node::Node;
 use runtime::{Attach, ContainerFacts, Reader, Writer};
-use standalone::{Keeper, find};
 use tokio::io::AsyncWriteExt;
 use types::Fault;
 
+use super::find;
 use super::{find_running, refuse_paused};
 use crate::attached::{self, Keys, OnDisconnect};
 use crate::routes::node::system::is_running;
@@ -24,8 +26,8 @@ use crate::routes::{fault, finish};
 
 type Streams = BoxFuture<'static, Option<(Reader, Writer)>>;
 
-pub(crate) async fn streams(keeper: Keeper, mut request: ApiRequest) -> Answer {
-    let facts = find(keeper.node(), &request.parameter)?;
+pub(crate) async fn streams(node: Arc<Node>, mut request: ApiRequest) -> Answer {
+    let facts = find(&node, &request.parameter)?;
     refuse_paused(&facts, "attach")?;
     let keys = Keys::parse(request.query.get("detachKeys"))?;
     let flag = |name: &str| request.query.flag(name);
@@ -42,11 +44,11 @@ pub(crate) async fn streams(keeper: Keeper, mut request: ApiRequest) -> Answer {
     };
     let mut past = futures::stream::empty().boxed();
     if flag("logs") && !recent && facts.started_at.is_some() {
-        past = replay(&keeper, &facts, wanted);
+        past = replay(&node, &facts, wanted);
     }
-    keeper.events().container(&facts, "attach", &[]);
+    node.events.container(&facts, "attach", &[]);
     let live = match follows {
-        true => finish(live(keeper, facts.id, wanted)).await?,
+        true => finish(live(node, facts.id, wanted)).await?,
         false => ready(None).boxed(),
     };
     let kind = docker_api::output_kind(tty);
@@ -69,18 +71,18 @@ pub(crate) async fn streams(keeper: Keeper, mut request: ApiRequest) -> Answer {
     Ok(response)
 }
 
-async fn live(keeper: Keeper, id: String, wanted: Attach) -> Result<Streams, Fault> {
-    if let Some(container) = keeper.get(&id) {
-        return Ok(keeper.attach(&container, wanted).await?.map(Result::ok).boxed());
+async fn live(node: Arc<Node>, id: String, wanted: Attach) -> Result<Streams, Fault> {
+    if let Some(container) = node.containers.get(&id) {
+        return Ok(node.containers.attach(&container, wanted).await?.map(Result::ok).boxed());
     }
-    find_running(keeper.node(), &id)?;
-    let streams = keeper.node().runtime.attach(&id, wanted).await.map_err(|error| fault(&error))?;
+    find_running(&node, &id)?;
+    let streams = node.runtime.attach(&id, wanted).await.map_err(|error| fault(&error))?;
     Ok(ready(Some(streams)).boxed())
 }
 
 /// The logs until now.
-fn replay(keeper: &Keeper, facts: &ContainerFacts, wanted: Attach) -> BoxStream<'static, Bytes> {
-    let (node, tty) = (keeper.node(), facts.tty);
+fn replay(node: &Node, facts: &ContainerFacts, wanted: Attach) -> BoxStream<'static, Bytes> {
+    let tty = facts.tty;
     let options = LogOptions { until: Some(node.now() + base::Millis(1)), ..LogOptions::default() };
     let lines = node.runtime.logs(&facts.id, options).filter_map(move |line| async move {
         let line = line.ok()?;

@@ -10,12 +10,13 @@ use docker_api::object::create::CreateRequest;
 use docker_api::{Answer, ApiRequest, Body};
 use http::{Response, StatusCode};
 use interfaces::runtime::{ContainerState, Runtime, RuntimeError};
-use membership::Node;
+use node::Node;
 use serde_json::json;
 use standalone::request::{grace_of, parse_signal};
-use standalone::{Goal, Keeper, Standalone, StopOptions, WaitCondition, during, find};
+use standalone::{Goal, Keeper, Standalone, StopOptions, WaitCondition, during};
 use types::{ErrorCode, Fault, Platform, limits};
 
+use super::find;
 use super::{find_running, long_id};
 use crate::routes::cluster::networks::prune_filter;
 use crate::routes::node::images;
@@ -24,9 +25,9 @@ use crate::routes::{fault, finish};
 use crate::server::about;
 
 /// The container that a command for standalone ones names.
-fn standalone(keeper: &Keeper, name: &str) -> Result<Arc<Standalone>, Fault> {
-    let facts = find(keeper.node(), name)?;
-    keeper.get(&facts.id).ok_or_else(|| match facts.standalone {
+fn standalone(node: &Node, name: &str) -> Result<Arc<Standalone>, Fault> {
+    let facts = find(&node, name)?;
+    node.containers.get(&facts.id).ok_or_else(|| match facts.standalone {
         // It is being made or removed.
         true => Fault::new(ErrorCode::NotFound, format!("No such container: {name}")),
         false => {
@@ -37,14 +38,15 @@ fn standalone(keeper: &Keeper, name: &str) -> Result<Arc<Standalone>, Fault> {
     })
 }
 
-pub(crate) async fn create(keeper: Keeper, mut request: ApiRequest) -> Answer {
+pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     let name = request.query.get("name").to_owned();
     about(&request, &name);
     let wanted = CreateRequest::parse(request.document().await?)?;
-    keeper.node().provide_image(&wanted.config.image).await?;
-    check_platform(keeper.node(), &wanted.config.image, request.query.get("platform")).await?;
-    let source = keeper.node().worker_image_warning(&wanted.config.image).await;
-    let (id, mut warnings) = finish(async move { keeper.create(&name, wanted).await }).await?;
+    node.image_sharing.provide_image(&wanted.config.image).await?;
+    check_platform(&node, &wanted.config.image, request.query.get("platform")).await?;
+    let source = node.image_sharing.worker_image_warning(&wanted.config.image).await;
+    let (id, mut warnings) =
+        finish(async move { node.containers.create(&name, wanted).await }).await?;
     warnings.extend(source);
     about(&request, &id);
     Ok(docker_api::created(&json!({ "Id": id, "Warnings": warnings })))
@@ -76,12 +78,12 @@ fn status_of(changed: bool) -> Response<Body> {
     response
 }
 
-pub(crate) async fn start(keeper: Keeper, request: ApiRequest) -> Answer {
+pub(crate) async fn start(node: Arc<Node>, request: ApiRequest) -> Answer {
     if !request.query.get("checkpoint").is_empty() {
         return Err(Fault::invalid("checkpoint", "checkpoints are not supported"));
     }
-    let container = standalone(&keeper, &request.parameter)?;
-    finish(async move { keeper.start(&container).await }).await.map(status_of)
+    let container = standalone(&node, &request.parameter)?;
+    finish(async move { node.containers.start(&container).await }).await.map(status_of)
 }
 
 fn signal_of(request: &ApiRequest) -> Result<Option<i32>, Fault> {
@@ -93,17 +95,17 @@ fn stop_options(request: &ApiRequest) -> Result<StopOptions, Fault> {
     Ok(StopOptions { signal: signal_of(request)?, grace: request.query.number("t")?.map(grace_of) })
 }
 
-pub(crate) async fn stop(keeper: Keeper, request: ApiRequest) -> Answer {
-    let facts = find(keeper.node(), &request.parameter)?;
+pub(crate) async fn stop(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let facts = find(&node, &request.parameter)?;
     let step = format!("cannot stop container: {}", request.parameter);
     let stopped = finish(async move {
         let options = stop_options(&request)?;
-        if let Some(container) = keeper.get(&facts.id) {
-            return keeper.stop(&container, options).await;
+        if let Some(container) = node.containers.get(&facts.id) {
+            return node.containers.stop(&container, options).await;
         }
         if is_running(&facts.state) {
-            stop_task(keeper.node(), &facts.id, options).await.map_err(|error| fault(&error))?;
-            keeper.events().container(&facts, "stop", &[]);
+            stop_task(&node, &facts.id, options).await.map_err(|error| fault(&error))?;
+            node.events.container(&facts, "stop", &[]);
         }
         Ok(is_running(&facts.state))
     });
@@ -121,58 +123,58 @@ async fn stop_task(node: &Node, id: &str, options: StopOptions) -> Result<(), Ru
     }
 }
 
-pub(crate) async fn restart(keeper: Keeper, request: ApiRequest) -> Answer {
-    let container = standalone(&keeper, &request.parameter)?;
+pub(crate) async fn restart(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let container = standalone(&node, &request.parameter)?;
     let step = format!("Cannot restart container {}", request.parameter);
     let options = stop_options(&request).map_err(during(&step))?;
-    finish(async move { keeper.restart(&container, options).await })
+    finish(async move { node.containers.restart(&container, options).await })
         .await
         .map_err(during(&step))?;
     Ok(docker_api::no_content())
 }
 
-pub(crate) async fn kill(keeper: Keeper, request: ApiRequest) -> Answer {
+pub(crate) async fn kill(node: Arc<Node>, request: ApiRequest) -> Answer {
     let step = format!("cannot kill container: {}", request.parameter);
     let killed = finish(async move {
-        let (node, signal) = (keeper.node(), signal_of(&request)?.unwrap_or(nix::libc::SIGKILL));
-        if let Some(container) = keeper.get(&find(node, &request.parameter)?.id) {
-            return keeper.kill(&container, signal).await;
+        let signal = signal_of(&request)?.unwrap_or(nix::libc::SIGKILL);
+        if let Some(container) = node.containers.get(&find(&node, &request.parameter)?.id) {
+            return node.containers.kill(&container, signal).await;
         }
-        let facts = find_running(node, &request.parameter)?;
-        keeper.events().container(&facts, "kill", &[("signal", &signal.to_string())]);
+        let facts = find_running(&node, &request.parameter)?;
+        node.events.container(&facts, "kill", &[("signal", &signal.to_string())]);
         node.runtime.signal(&facts.id, signal).await.map_err(|error| fault(&error))
     });
     killed.await.map(|()| docker_api::no_content()).map_err(during(&step))
 }
 
-pub(crate) async fn pause(keeper: Keeper, request: ApiRequest) -> Answer {
-    let container = standalone(&keeper, &request.parameter)?;
-    finish(async move { keeper.pause(&container).await }).await?;
+pub(crate) async fn pause(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let container = standalone(&node, &request.parameter)?;
+    finish(async move { node.containers.pause(&container).await }).await?;
     Ok(docker_api::no_content())
 }
 
-pub(crate) async fn unpause(keeper: Keeper, request: ApiRequest) -> Answer {
-    let container = standalone(&keeper, &request.parameter)?;
-    finish(async move { keeper.unpause(&container).await }).await?;
+pub(crate) async fn unpause(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let container = standalone(&node, &request.parameter)?;
+    finish(async move { node.containers.unpause(&container).await }).await?;
     Ok(docker_api::no_content())
 }
 
-pub(crate) async fn rename(keeper: Keeper, request: ApiRequest) -> Answer {
-    let container = standalone(&keeper, &request.parameter)?;
+pub(crate) async fn rename(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let container = standalone(&node, &request.parameter)?;
     let name = request.query.get("name").to_owned();
-    finish(async move { keeper.rename(&container, &name).await }).await?;
+    finish(async move { node.containers.rename(&container, &name).await }).await?;
     Ok(docker_api::no_content())
 }
 
-pub(crate) async fn update(keeper: Keeper, mut request: ApiRequest) -> Answer {
+pub(crate) async fn update(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     let change = request.json().await?;
-    let container = standalone(&keeper, &request.parameter)?;
-    let warnings = finish(async move { keeper.update(&container, change).await }).await?;
+    let container = standalone(&node, &request.parameter)?;
+    let warnings = finish(async move { node.containers.update(&container, change).await }).await?;
     Ok(docker_api::json(&json!({ "Warnings": (!warnings.is_empty()).then_some(warnings) })))
 }
 
-pub(crate) async fn wait(keeper: Keeper, request: ApiRequest) -> Answer {
-    let facts = find(keeper.node(), &request.parameter)?;
+pub(crate) async fn wait(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let facts = find(&node, &request.parameter)?;
     let condition = match request.query.get("condition") {
         "" | "not-running" => WaitCondition::NotRunning,
         "next-exit" => WaitCondition::NextExit,
@@ -181,13 +183,13 @@ pub(crate) async fn wait(keeper: Keeper, request: ApiRequest) -> Answer {
             return Err(Fault::new(ErrorCode::Invalid, format!("invalid condition: \"{other}\"")));
         }
     };
-    let end = keeper.get(&facts.id).map(|container| Keeper::wait(container, condition));
+    let end = node.containers.get(&facts.id).map(|container| Keeper::wait(container, condition));
     // The head is sent at once: docker's command starts a container only after that.
     let ended = futures::stream::once(async move {
         let (code, fault) = match (end, facts.state) {
             (Some(end), _) => end.await,
             (None, ContainerState::Exited(exit)) => (exit.code, None),
-            (None, _) => match keeper.node().runtime.wait(&facts.id).await {
+            (None, _) => match node.runtime.wait(&facts.id).await {
                 Ok(ContainerState::Exited(exit)) => (exit.code, None),
                 _ => (LOST_CODE, None),
             },
@@ -200,41 +202,41 @@ pub(crate) async fn wait(keeper: Keeper, request: ApiRequest) -> Answer {
     Ok(docker_api::lines(ended))
 }
 
-pub(crate) async fn remove(keeper: Keeper, request: ApiRequest) -> Answer {
+pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
     let (name, query) = (request.parameter, request.query);
     let removed = finish(async move {
         if query.flag("link") {
             let link = name.trim_start_matches('/').split_once('/');
             let (owner, alias) = link.ok_or_else(|| Fault::invalid("link", "write /NAME/ALIAS"))?;
-            return keeper.unlink(&*standalone(&keeper, owner)?, alias).await;
+            return node.containers.unlink(&*standalone(&node, owner)?, alias).await;
         }
-        let container = standalone(&keeper, &name)?;
+        let container = standalone(&node, &name)?;
         let goal = if query.flag("v") { Goal::RemovedWithVolumes } else { Goal::Removed };
         match query.flag("force") {
-            true => keeper.kill_and_remove(&container, goal).await,
-            false => keeper.remove(&container, goal).await,
+            true => node.containers.kill_and_remove(&container, goal).await,
+            false => node.containers.remove(&container, goal).await,
         }
     });
     removed.await.map(|()| docker_api::no_content())
 }
 
-pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
-    let filter = prune_filter(&request.query, keeper.node().now())?;
+pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let filter = prune_filter(&request.query, node.now())?;
     let pruned = finish(async move {
-        let (runtime, mut ids, mut bytes) = (&keeper.node().runtime, Vec::new(), 0);
+        let (runtime, mut ids, mut bytes) = (&node.runtime, Vec::new(), 0);
         for facts in runtime.containers() {
-            let Some(container) = keeper.get(&facts.id) else { continue };
+            let Some(container) = node.containers.get(&facts.id) else { continue };
             if is_running(&facts.state) || !filter.takes(&facts.labels, facts.created) {
                 continue;
             }
             let size = runtime.layer_size(&facts.id).await;
             // One that restarts, or was started meanwhile, stays.
-            if keeper.remove(&container, Goal::Removed).await.is_ok() {
+            if node.containers.remove(&container, Goal::Removed).await.is_ok() {
                 ids.push(long_id(&facts));
                 bytes += size;
             }
         }
-        keeper.events().pruned("container", bytes);
+        node.events.pruned("container", bytes);
         Ok((ids, bytes))
     });
     let (ids, bytes) = pruned.await?;
@@ -243,8 +245,8 @@ pub(crate) async fn prune(keeper: Keeper, request: ApiRequest) -> Answer {
     Ok(docker_api::pruned(&request, &ids, &report))
 }
 
-pub(crate) async fn halt_all(keeper: Keeper, _: ApiRequest) -> Answer {
-    finish(async move { keeper.halt_all().await }).await?;
+pub(crate) async fn halt_all(node: Arc<Node>, _: ApiRequest) -> Answer {
+    finish(async move { node.containers.halt_all().await }).await?;
     Ok(docker_api::no_content())
 }
 

@@ -3,24 +3,26 @@
 //! Owns: its JSON in each version of the API. Does not know: how settings are stored.
 //! Invariant: a standalone container shows its request, with the defaults filled in.
 
+use std::sync::Arc;
+
 use base::Timestamp;
 use docker_api::object::add_settings;
 use docker_api::object::create::EndpointSettings;
 use docker_api::{Answer, ApiRequest};
-use membership::Node;
+use node::Node;
 use runtime::{ContainerFacts, HealthReport, MountFacts};
 use serde_json::{Map, Value, json};
-use standalone::{Keeper, Link, Settings, Status, find};
+use standalone::{Link, Settings, Status};
 use types::{Fault, TaskId};
 
+use super::find;
 use super::long_id;
 use super::view::{ContainerView, NEVER, endpoint};
 use crate::routes::fault;
 use crate::server::cluster_of;
 
-pub(crate) async fn get(keeper: Keeper, request: ApiRequest) -> Answer {
-    let node = keeper.node();
-    let view = ContainerView::new(&keeper, find(node, &request.parameter)?);
+pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let view = ContainerView::new(&node, find(&node, &request.parameter)?);
     let facts = &view.facts;
     let mut shown = json!({
         "Id": long_id(facts),
@@ -43,23 +45,23 @@ pub(crate) async fn get(keeper: Keeper, request: ApiRequest) -> Answer {
         "ExecIDs": (!facts.exec_ids.is_empty()).then_some(&facts.exec_ids),
         "HostConfig": {},
         "GraphDriver": { "Data": null, "Name": "overlay2" },
-        "Mounts": view.mounts(node).await,
+        "Mounts": view.mounts(&node).await,
         "Config": {},
         "NetworkSettings": network_settings(&view),
     });
     if let Some(health) = health(&view) {
         shown["State"]["Health"] = health;
     }
-    add_paths(node, &view, &mut shown);
+    add_paths(&node, &view, &mut shown);
     match &view.settings {
-        Some(settings) => add_request(node, settings, &mut shown),
+        Some(settings) => add_request(&node, settings, &mut shown),
         None => {
-            add_configuration(node, &view, &mut shown).await?;
-            add_task(node, facts, &mut shown).await;
+            add_configuration(&node, &view, &mut shown).await?;
+            add_task(&node, facts, &mut shown).await;
         }
     }
     if request.query.flag("size") {
-        view.add_sizes(node, &mut shown).await;
+        view.add_sizes(&node, &mut shown).await;
     }
     if request.version() < (1, 52) {
         add_older_fields(&view, request.version(), &mut shown["NetworkSettings"]);

@@ -4,18 +4,20 @@
 //! Invariant: a row has its networks and mounts: without them Compose replaces the container.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use base::Timestamp;
 use docker_api::object::{ContainerSummary, HostSummary};
 use docker_api::{Answer, ApiRequest, Filters, Query, human_duration};
 use interfaces::runtime::Runtime as _;
-use membership::Node;
+use node::Node;
 use regex_lite::Regex;
 use serde_json::{Value, json};
+use standalone::Status;
 use standalone::request::ports::parse_range;
-use standalone::{Keeper, Status, find};
 use types::{ErrorCode, Fault, Labels, PortProtocol};
 
+use super::find;
 use super::long_id;
 use super::view::ContainerView;
 
@@ -38,19 +40,19 @@ const FILTERS: &[&str] = &[
     "volume",
 ];
 
-pub(crate) async fn get(keeper: Keeper, request: ApiRequest) -> Answer {
-    let (node, query) = (keeper.node(), &request.query);
-    let selection = Selection::parse(node, query).await?;
+pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let query = &request.query;
+    let selection = Selection::parse(&node, query).await?;
     // Docker's clients write -1 for none.
     let limit = query.number::<i64>("limit")?.and_then(|n| usize::try_from(n).ok());
     let limit = limit.filter(|limit| *limit > 0);
     let filters = &selection.filters;
     let all = query.flag("all") || limit.is_some() || !filters.values("status").is_empty();
-    let views = views(&keeper);
+    let views = views(&node);
     let (mut links, mut shown) = (link_names(&views), Vec::new());
     for view in views.iter().filter(|view| (all || view.status.is_active()) && selection.has(view))
     {
-        let mut row = summary(node, view).await;
+        let mut row = summary(&node, view).await;
         if !selection.has_row(&row) {
             continue;
         }
@@ -59,7 +61,7 @@ pub(crate) async fn get(keeper: Keeper, request: ApiRequest) -> Answer {
         let mut row = json!(row);
         row["Health"] = json!({ "Status": view.health(), "FailingStreak": view.failing_streak() });
         if query.flag("size") {
-            view.add_sizes(node, &mut row).await;
+            view.add_sizes(&node, &mut row).await;
         }
         shown.push(row);
         if Some(shown.len()) == limit {
@@ -70,21 +72,21 @@ pub(crate) async fn get(keeper: Keeper, request: ApiRequest) -> Answer {
 }
 
 /// All rows with their sizes, and `true` for those that run.
-pub(crate) async fn with_sizes(keeper: &Keeper) -> Vec<(Value, bool)> {
+pub(crate) async fn with_sizes(node: &Node) -> Vec<(Value, bool)> {
     let mut all = Vec::new();
-    for view in views(keeper) {
-        let mut row = json!(summary(keeper.node(), &view).await);
-        view.add_sizes(keeper.node(), &mut row).await;
+    for view in views(node) {
+        let mut row = json!(summary(&node, &view).await);
+        view.add_sizes(&node, &mut row).await;
         all.push((row, view.status.is_active()));
     }
     all
 }
 
 /// The newest first.
-fn views(keeper: &Keeper) -> Vec<ContainerView> {
-    let mut all = keeper.node().runtime.containers();
+fn views(node: &Node) -> Vec<ContainerView> {
+    let mut all = node.runtime.containers();
     all.sort_by_key(|facts| std::cmp::Reverse(facts.created));
-    all.into_iter().map(|facts| ContainerView::new(keeper, facts)).collect()
+    all.into_iter().map(|facts| ContainerView::new(node, facts)).collect()
 }
 
 /// Names such as `/web/db`, by the container that the link leads to.

@@ -3,28 +3,30 @@
 //! Owns: docker's options and framing. Does not know: log files.
 
 use std::future::ready;
+use std::sync::Arc;
 
 use base::Timestamp;
 use docker_api::object::{log_attributes, log_details};
 use docker_api::{Answer, ApiRequest, Stream};
 use futures::StreamExt;
 use interfaces::runtime::{LogOptions, LogStream, Runtime};
-use membership::Node;
+use node::Node;
 use runtime::ContainerFacts;
-use standalone::{Keeper, Settings, find};
+use standalone::Settings;
 use types::{ErrorCode, Fault, LogDriver, TaskSpec};
 
+use super::find;
 use crate::server::cluster_of;
 
-pub(crate) async fn get(keeper: Keeper, request: ApiRequest) -> Answer {
-    let (node, query) = (keeper.node(), &request.query);
+pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let query = &request.query;
     let (stdout, stderr) = (query.flag("stdout"), query.flag("stderr"));
     if !stdout && !stderr {
         let message = "Bad parameters: you must choose at least one stream";
         return Err(Fault::new(ErrorCode::Invalid, message));
     }
-    let facts = find(node, &request.parameter)?;
-    let settings = keeper.get(&facts.id).map(|container| container.settings());
+    let facts = find(&node, &request.parameter)?;
+    let settings = node.containers.get(&facts.id).map(|container| container.settings());
     if settings.as_ref().is_some_and(|settings| settings.host.log_config.driver == "none") {
         let message = "configured logging driver does not support reading";
         return Err(Fault::new(ErrorCode::Unimplemented, message));
@@ -44,7 +46,7 @@ pub(crate) async fn get(keeper: Keeper, request: ApiRequest) -> Answer {
     };
     let (timestamps, tty) = (query.flag("timestamps"), facts.tty && request.reads_terminals());
     let details = match query.flag("details") {
-        true => details(node, &facts, settings.as_deref()).await,
+        true => details(&node, &facts, settings.as_deref()).await,
         false => String::new(),
     };
     // A long line comes in pieces, and has one time.

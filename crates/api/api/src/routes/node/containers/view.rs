@@ -12,11 +12,11 @@ use base::Timestamp;
 use docker_api::object::create::EndpointSettings;
 use docker_api::object::{ContainerState as StateView, familiar};
 use interfaces::runtime::{ContainerState, Exit, Health};
-use membership::Node;
+use node::Node;
 use node_network::{EndpointFacts, NetworkFacts};
 use runtime::{ContainerFacts, MountFacts};
 use serde_json::{Map, Value, json};
-use standalone::{Keeper, MountPoint, Settings, Status};
+use standalone::{MountPoint, Settings, Status};
 use types::{MountKind, NetworkId, PortProtocol};
 
 use super::long_id;
@@ -36,8 +36,8 @@ pub(super) struct ContainerView {
 }
 
 impl ContainerView {
-    pub(super) fn new(keeper: &Keeper, facts: ContainerFacts) -> Self {
-        let snapshot = keeper.get(&facts.id).map(|container| container.snapshot());
+    pub(super) fn new(node: &Node, facts: ContainerFacts) -> Self {
+        let snapshot = node.containers.get(&facts.id).map(|container| container.snapshot());
         let status = match (&snapshot, &facts.state) {
             _ if facts.paused => Status::Paused,
             (Some(snapshot), _) => snapshot.status(),
@@ -46,7 +46,7 @@ impl ContainerView {
             (None, ContainerState::Exited(_)) => Status::Exited,
             (None, ContainerState::Lost) => Status::Dead,
         };
-        let network = keeper.node().network_facts(&facts.id).filter(|_| status.is_active());
+        let network = node.attacher.network_facts(&facts.id).filter(|_| status.is_active());
         Self { facts, settings: snapshot.map(|now| now.settings), status, network }
     }
 

@@ -1,0 +1,92 @@
+//! Connects containers to networks on a user's request, asking the managers where necessary.
+//!
+//! [`NodeNetwork`] changes the data path and DNS of this node only. An address on a cluster network
+//! has to come from the leader first, and [`NetworkAttacher`] puts those two steps in order.
+
+mod external_endpoints;
+mod standalone;
+mod tasks;
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use interfaces::SharedIds;
+use interfaces::membership::{MembershipView, NoCluster, not_a_member};
+use tokio::sync::Mutex;
+use types::{Attachment, Fault, Guest, NetworkId, TaskId};
+
+use crate::{NodeNetwork, Target};
+
+/// The calls to the leader that networking needs. Each one fails outside a cluster.
+pub trait NetworkManagers: MembershipView {
+    /// Finds a cluster network by name, ID or ID prefix.
+    fn find_network<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<Target, Fault>>;
+
+    /// Allocates addresses for a task of this node. `wanted` has any that the user asked for.
+    fn connect_task<'a>(
+        &'a self,
+        task: TaskId,
+        network: &'a str,
+        wanted: Attachment,
+        aliases: Vec<String>,
+    ) -> BoxFuture<'a, Result<Attachment, Fault>>;
+
+    fn disconnect_task(&self, task: TaskId, network: NetworkId)
+    -> BoxFuture<'_, Result<(), Fault>>;
+
+    /// Puts a standalone container on exactly the given networks, and returns its addresses.
+    fn set_guest(&self, guest: Guest) -> BoxFuture<'_, Result<Guest, Fault>>;
+}
+
+impl NetworkManagers for NoCluster {
+    fn find_network<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<Target, Fault>> {
+        Box::pin(std::future::ready(Err(not_a_member())))
+    }
+
+    fn connect_task<'a>(
+        &'a self,
+        _: TaskId,
+        _: &'a str,
+        _: Attachment,
+        _: Vec<String>,
+    ) -> BoxFuture<'a, Result<Attachment, Fault>> {
+        Box::pin(std::future::ready(Err(not_a_member())))
+    }
+
+    fn disconnect_task(&self, _: TaskId, _: NetworkId) -> BoxFuture<'_, Result<(), Fault>> {
+        Box::pin(std::future::ready(Err(not_a_member())))
+    }
+
+    fn set_guest(&self, _: Guest) -> BoxFuture<'_, Result<Guest, Fault>> {
+        Box::pin(std::future::ready(Err(not_a_member())))
+    }
+}
+
+/// Attaches standalone containers, build steps and running tasks to local and cluster networks.
+pub struct NetworkAttacher {
+    network: NodeNetwork,
+    managers: Arc<dyn NetworkManagers>,
+    ids: SharedIds,
+    turns: standalone::Turns,
+    /// Allows one address request at a time. Concurrent ones would be offered the same address.
+    admitting: Mutex<()>,
+}
+
+impl NetworkAttacher {
+    #[must_use]
+    pub fn new(network: NodeNetwork, managers: Arc<dyn NetworkManagers>, ids: SharedIds) -> Self {
+        let turns = standalone::Turns::default();
+        Self { network, managers, ids, turns, admitting: Mutex::default() }
+    }
+
+    #[must_use]
+    pub fn network(&self) -> &NodeNetwork {
+        &self.network
+    }
+
+    /// Returns `true` if no standalone container is being attached or detached right now.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.turns.is_idle()
+    }
+}

@@ -1,0 +1,84 @@
+//! The tasks that run as long as the daemon does, in or outside a cluster, and their shutdown.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use interfaces::runtime::Runtime as _;
+use node_network::NodeNetwork;
+use tokio::sync::watch;
+use tokio::task::{JoinHandle, JoinSet};
+use types::Condition;
+
+use crate::Node;
+
+/// How often the node's description is refreshed.
+const DESCRIBE_PERIOD: Duration = Duration::from_secs(5);
+
+/// The background tasks of a [`Node`].
+pub struct NodeTasks {
+    stop_network: watch::Sender<bool>,
+    network: JoinHandle<()>,
+    reporting: JoinSet<()>,
+}
+
+impl NodeTasks {
+    pub(crate) fn start_network(
+        network: NodeNetwork,
+        conditions: watch::Sender<Vec<Condition>>,
+    ) -> Self {
+        let (stop_network, stopped) = watch::channel(false);
+        let network = tokio::spawn(async move {
+            let path = network.path().clone();
+            let until = || {
+                let mut stopped = stopped.clone();
+                async move { drop(stopped.wait_for(|stop| *stop).await) }
+            };
+            tokio::join!(
+                network.clone().keep(conditions, stopped.clone()),
+                network.suspect(until()),
+                network.keep_encryption(until()),
+                path.run(until()),
+                path.watch_peers(until()),
+            );
+        });
+        Self { stop_network, network, reporting: JoinSet::new() }
+    }
+
+    pub(crate) fn start_reporting(&mut self, node: &Arc<Node>) {
+        self.reporting.spawn(refresh_description(Arc::clone(node)));
+        self.reporting.spawn(Arc::clone(&node.usage).run());
+    }
+
+    /// Stops everything that the daemon runs for the node. Containers keep running.
+    pub async fn stop(mut self, node: &Node) {
+        self.reporting.abort_all();
+        node.usage.save().await;
+        node.containers.close().await;
+        // The last sync needs the membership's peer streams, and the agent needs the network.
+        node.volumes.sync_volumes_before_stop().await;
+        node.membership.stop().await;
+        self.stop_network.send_replace(true);
+        let _ = self.network.await;
+    }
+}
+
+/// Keeps the images, devices and data path in the node's description up to date.
+async fn refresh_description(node: Arc<Node>) {
+    loop {
+        let images = node.runtime.list_images().await.unwrap_or_default();
+        let mut references: Vec<String> = images
+            .into_iter()
+            .flat_map(|image| {
+                let id = node.image_sharing.is_shared(&image).then_some(image.id);
+                image.references.into_iter().chain(image.digests).chain(id)
+            })
+            .collect();
+        references.sort();
+        references.dedup();
+        let devices = node.runtime.devices().await;
+        let description = node.machine.description(&node.options, references, devices);
+        node.membership.update_description(description).await;
+        // A new encryption key must not wait for the period, because peers are waiting for it.
+        let _ = tokio::time::timeout(DESCRIBE_PERIOD, node.network.news()).await;
+    }
+}

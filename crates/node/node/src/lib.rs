@@ -1,0 +1,158 @@
+//! Assembles the parts of a node, and starts and stops them in the right order.
+//!
+//! [`Node`] has no behaviour of its own. The API reaches each part through a field, and the parts
+//! get only the handles they use, so none of them depends on this crate.
+
+mod background;
+mod machine;
+mod usage;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result};
+use builder::BuildHost;
+use events::Events;
+use image_sharing::ImageSharing;
+use interfaces::{Clock as _, SharedIds};
+use membership::{MemberParts, Membership, MembershipOptions, StatusWatch};
+use node_network::{NetworkAttacher, NodeNetwork};
+use node_volumes::VolumeService;
+use peers::Peers;
+use runtime::ContainerRuntime;
+use standalone::Keeper;
+use tokio::sync::watch;
+
+pub use crate::background::NodeTasks;
+pub use crate::machine::Machine;
+pub use crate::usage::Sampler;
+
+/// The daemon's settings for this node.
+#[derive(Clone, Debug)]
+pub struct NodeOptions {
+    /// The ID of the daemon's data directory.
+    pub id: String,
+    pub data_dir: PathBuf,
+    pub hostname: String,
+    pub labels: types::Labels,
+    /// Generic resources, such as GPUs.
+    pub resources: types::GenericResources,
+    pub raft_timing: store::Timing,
+    /// The address of the Prometheus endpoint.
+    pub metrics_addr: Option<SocketAddr>,
+    /// The commit that this binary was built from.
+    pub commit: &'static str,
+}
+
+/// All parts of a running node.
+pub struct Node {
+    pub options: NodeOptions,
+    pub machine: Machine,
+    pub ids: SharedIds,
+    pub events: Events,
+    pub runtime: ContainerRuntime,
+    /// The standalone containers.
+    pub containers: Keeper,
+    pub image_sharing: Arc<ImageSharing>,
+    pub network: NodeNetwork,
+    pub attacher: Arc<NetworkAttacher>,
+    pub volumes: Arc<VolumeService>,
+    pub status: Arc<StatusWatch>,
+    pub membership: Arc<Membership>,
+    pub usage: Arc<Sampler>,
+}
+
+impl Node {
+    /// Takes over the standalone containers of an earlier daemon, and starts the background tasks.
+    /// The caller resumes the membership once the API can respond to the managers.
+    ///
+    /// # Errors
+    /// When the stored containers cannot be listed.
+    pub async fn start(
+        options: NodeOptions,
+        ids: SharedIds,
+        runtime: ContainerRuntime,
+        network: NodeNetwork,
+    ) -> Result<(Arc<Self>, NodeTasks)> {
+        let machine = Machine::read();
+        let status = Arc::new(StatusWatch::default());
+        let peers = Arc::new(Peers::new(status.clone()));
+        let attacher = Arc::new(NetworkAttacher::new(network.clone(), status.clone(), ids.clone()));
+        let volumes = Arc::new(VolumeService::new(runtime.clone(), Arc::clone(&peers)));
+        let image_sharing = Arc::new(ImageSharing::open(
+            &options.data_dir,
+            machine.architecture.clone(),
+            runtime.clone(),
+            status.clone(),
+            Arc::clone(&peers),
+        ));
+        let conditions = watch::Sender::new(Vec::new());
+        // Containers that restart with the daemon need the network's loops already.
+        let mut tasks = NodeTasks::start_network(network.clone(), conditions.clone());
+        let parts = MemberParts {
+            runtime: runtime.clone(),
+            networks: Arc::clone(&attacher),
+            image_sharing: Arc::clone(&image_sharing),
+            volumes: Arc::clone(&volumes),
+            peers,
+            ids: ids.clone(),
+            conditions,
+        };
+        let description = machine.description(&options, Vec::new(), Vec::new());
+        let membership =
+            Membership::new(options.membership(), parts, Arc::clone(&status), description);
+        let events = Events::default();
+        events.subscribe_to(&runtime);
+        let containers =
+            Keeper::open(runtime.clone(), Arc::clone(&attacher), events.clone(), ids.clone())
+                .await
+                .context("standalone containers")?;
+        let node = Arc::new(Self {
+            usage: Arc::new(Sampler::open(runtime.clone(), options.data_dir.clone())),
+            membership: Arc::new(membership),
+            options,
+            machine,
+            ids,
+            events,
+            runtime,
+            containers,
+            image_sharing,
+            network,
+            attacher,
+            volumes,
+            status,
+        });
+        tasks.start_reporting(&node);
+        Ok((node, tasks))
+    }
+
+    #[must_use]
+    pub fn now(&self) -> base::Timestamp {
+        clock::SystemClock.now()
+    }
+
+    /// Returns the handles that the builder needs.
+    #[must_use]
+    pub fn build_host(&self) -> BuildHost {
+        BuildHost {
+            runtime: self.runtime.clone(),
+            networks: Arc::clone(&self.attacher),
+            image_sharing: Arc::clone(&self.image_sharing),
+            events: self.events.clone(),
+            ids: self.ids.clone(),
+            architecture: self.machine.architecture.clone(),
+            cpus: self.machine.cpus,
+        }
+    }
+}
+
+impl NodeOptions {
+    fn membership(&self) -> MembershipOptions {
+        MembershipOptions {
+            data_dir: self.data_dir.clone(),
+            hostname: self.hostname.clone(),
+            raft_timing: self.raft_timing,
+        }
+    }
+}
