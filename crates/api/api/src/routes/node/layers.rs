@@ -75,7 +75,7 @@ pub(crate) async fn commit(node: Arc<Node>, mut request: ApiRequest) -> Answer {
 async fn config_of(node: &Node, facts: &ContainerFacts) -> Result<Config, Fault> {
     match node.containers.get(&facts.id) {
         Some(container) => Ok(container.settings().config.clone()),
-        None => standalone::request::image_config(&images::find(&node, &facts.image_id).await?),
+        None => standalone::request::image_config(&images::find(node, &facts.image_id).await?),
     }
 }
 

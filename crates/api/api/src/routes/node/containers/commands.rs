@@ -26,7 +26,7 @@ use crate::server::about;
 
 /// The container that a command for standalone ones names.
 fn standalone(node: &Node, name: &str) -> Result<Arc<Standalone>, Fault> {
-    let facts = find(&node, name)?;
+    let facts = find(node, name)?;
     node.containers.get(&facts.id).ok_or_else(|| match facts.standalone {
         // It is being made or removed.
         true => Fault::new(ErrorCode::NotFound, format!("No such container: {name}")),

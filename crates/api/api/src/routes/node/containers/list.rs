@@ -75,8 +75,8 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
 pub(crate) async fn with_sizes(node: &Node) -> Vec<(Value, bool)> {
     let mut all = Vec::new();
     for view in views(node) {
-        let mut row = json!(summary(&node, &view).await);
-        view.add_sizes(&node, &mut row).await;
+        let mut row = json!(summary(node, &view).await);
+        view.add_sizes(node, &mut row).await;
         all.push((row, view.status.is_active()));
     }
     all
