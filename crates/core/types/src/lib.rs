@@ -33,6 +33,7 @@ mod network_map;
 mod node;
 mod paths;
 mod random_name;
+pub mod retained;
 mod schedule;
 mod security_options;
 mod service;

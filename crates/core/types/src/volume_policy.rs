@@ -33,6 +33,9 @@ pub const KEEP_DEFAULT: &str = "7d 4w 12m";
 /// The shortest and the longest pause before a failed backup is tried again.
 pub const RETRY_FIRST: Millis = Millis::from_secs(10);
 pub const RETRY_LONGEST: Millis = Millis::from_secs(3_600);
+/// After an empty start, a user may still want to restore the old data for this long. Backups made
+/// meanwhile are marked, so that a restore skips them.
+pub const EMPTY_START_PERIOD: Millis = Millis::from_secs(24 * 3_600);
 
 /// A task with a copied volume is killed this long after the last question that was answered.
 pub const LEASE: Millis = Millis::from_secs(15);

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 
 use scheduler::Misfit;
 use state::Snapshot;
-use types::{LocalVolume, Node, NodeId, NodeRole, Revision, Task, TaskId, Volume, VolumeId};
+use types::{
+    LocalVolume, Node, NodeId, NodeRole, Revision, Task, TaskId, Volume, VolumeId, retained,
+};
 
 use crate::{Input, Memory};
 
@@ -211,9 +213,8 @@ impl Group {
     fn has_old_data(&self, input: Input<'_>, node: NodeId) -> bool {
         let Some(report) = input.report(node) else { return false };
         self.volumes.iter().any(|volume| {
-            let is_retained = |local: &LocalVolume| {
-                local.name.rsplit_once(".kept-").is_some_and(|(name, _)| name == volume.name)
-            };
+            let is_retained =
+                |local: &LocalVolume| retained::origin(&local.name) == Some(&volume.name);
             report.volumes.replica(volume.id).is_some()
                 || report.volumes.local.iter().any(is_retained)
         })

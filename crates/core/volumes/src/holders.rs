@@ -7,6 +7,7 @@ use base::Millis;
 use types::{LossGuard, Node, NodeId, ReplicaState, Volume, VolumePhase};
 
 use crate::group::Group;
+use crate::timers::Wait;
 use crate::{Input, Memory};
 
 /// A standby that has reported a problem is not chosen again for this long.
@@ -54,7 +55,6 @@ fn wanted(
     let Some(holder) = volume.holder.and_then(|id| input.view.node(id)) else {
         return first_standby(input, memory, group, volume, home);
     };
-    memory.settling_for.remove(&volume.id);
     let has_failed = input.problem(volume, volume.holder).is_some();
     if has_failed {
         memory.shunned.insert((volume.id, holder.id), Millis(input.monotonic.0 + PATIENCE.0));
@@ -82,18 +82,13 @@ fn first_standby(
     volume: &Volume,
     home: NodeId,
 ) -> Option<NodeId> {
-    let Some(best) = group.choose_holder(input, memory, home).and_then(|id| input.view.node(id))
-    else {
-        memory.settling_for.remove(&volume.id);
-        return None;
-    };
+    let best = input.view.node(group.choose_holder(input, memory, home)?)?;
     let has_rival =
         input.view.nodes().any(|node| node.id != home && node.id != best.id && !node.is_lost());
     if !has_rival || group.drawbacks(input.view, best) == (false, false) {
         return Some(best.id);
     }
-    let since = *memory.settling_for.entry(volume.id).or_insert(input.monotonic);
-    (input.since(since) >= RIVAL_WAIT).then_some(best.id)
+    (memory.timers.elapsed(input, volume.id, Wait::FirstStandby) >= RIVAL_WAIT).then_some(best.id)
 }
 
 /// `true` if another node has been free of this standby's drawbacks for a while.
@@ -110,12 +105,10 @@ fn is_outdone(
         let best = best.and_then(|best| input.view.node(best));
         best.is_some_and(|best| group.drawbacks(input.view, best) < drawbacks)
     };
-    if drawbacks == (false, false) || !input.answers(standby.id) || !has_better() {
-        memory.outdone.remove(&volume.id);
-        return false;
-    }
-    let since = *memory.outdone.entry(volume.id).or_insert(input.monotonic);
-    input.since(since) >= STEADY
+    drawbacks != (false, false)
+        && input.answers(standby.id)
+        && has_better()
+        && memory.timers.elapsed(input, volume.id, Wait::BetterStandby) >= STEADY
 }
 
 pub(crate) fn set_holder(volume: &mut Volume, holder: Option<NodeId>) {

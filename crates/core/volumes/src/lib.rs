@@ -13,6 +13,7 @@ mod guard;
 mod holders;
 mod jobs;
 mod moves;
+mod timers;
 mod words;
 
 use std::collections::BTreeMap;
@@ -41,12 +42,7 @@ pub struct Input<'a> {
 pub struct Memory {
     /// Nodes that have failed to take a volume, and until when they are not chosen again.
     shunned: BTreeMap<(VolumeId, NodeId), Millis>,
-    /// Beginnings of the waits for a last round.
-    sealing: BTreeMap<VolumeId, Millis>,
-    /// Since when another node would be a better standby.
-    outdone: BTreeMap<VolumeId, Millis>,
-    /// Since when the only candidates for a first standby have had drawbacks.
-    settling_for: BTreeMap<VolumeId, Millis>,
+    timers: timers::Timers,
 }
 
 /// Decides the next step of every volume.
@@ -56,6 +52,7 @@ pub fn decide(input: Input<'_>, memory: &mut Memory) -> Vec<ChangeSet> {
         return Vec::new();
     }
     memory.shunned.retain(|_, until| *until > input.monotonic);
+    memory.timers.begin_turn();
     let mut atoms = Vec::new();
     let mut balancing = Vec::new();
     for mut group in group::groups(input.view, bind::records(input)) {

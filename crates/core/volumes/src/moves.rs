@@ -12,6 +12,7 @@ use types::{
 
 use crate::group::{Group, is_in_use, tasks};
 use crate::holders::set_holder;
+use crate::timers::Wait;
 use crate::{Input, Memory};
 
 /// Tasks stand still meanwhile, and the last round is a small one.
@@ -170,10 +171,8 @@ fn obstacle(
     target: NodeId,
 ) -> Option<String> {
     group.volumes.iter().filter(|volume| leaves(volume, target)).find_map(|volume| {
-        if volume.phase != VolumePhase::Sealing {
-            memory.sealing.remove(&volume.id);
-        } else if memory.sealing.entry(volume.id).or_insert(input.monotonic).0 + SEALING_MAX.0
-            <= input.monotonic.0
+        if volume.phase == VolumePhase::Sealing
+            && memory.timers.elapsed(input, volume.id, Wait::LastSync) >= SEALING_MAX
         {
             return Some("the last round has not arrived in time".to_owned());
         }

@@ -49,9 +49,9 @@ impl Duty {
         let known = local.mark.filter(|mark| VolumeMark { job: None, ..mark.clone() } == own);
         match (checked, known) {
             (Ok(true), Some(_)) => Ok(()),
-            (Ok(_), known) => runtime.mark_volume(&local.name, known.unwrap_or(own)),
-            // Nothing protects the volume yet, so it may get another directory or a disk.
-            (Err(DirectoryFault::Replaced), known) => {
+            // `Replaced` gets here only while nothing protects the volume. Until then it may be
+            // given another directory or a disk.
+            (Ok(_) | Err(DirectoryFault::Replaced), known) => {
                 runtime.mark_volume(&local.name, known.unwrap_or(own))
             }
             (Err(_), _) => Ok(()),

@@ -16,7 +16,7 @@ use replication::{Checksums, Replica, Sender};
 use runtime::{ContainerRuntime, Volume};
 use safefs::remove;
 use types::last_copy::{self, Deletion, LastCopy, Permit};
-use types::{ArrivalKind, VolumeArrival, VolumeId};
+use types::{ArrivalKind, VolumeArrival, VolumeId, retained};
 
 use crate::duty::Duty;
 use crate::holder::CHECK_BYTES;
@@ -271,8 +271,8 @@ impl Duty {
     pub(crate) fn retained_directories(&self) -> Vec<PathBuf> {
         let runtime = &self.node.runtime;
         let is_version = |volume: &Volume| {
-            let stem = volume.name.rsplit_once(".kept-").map(|(stem, _)| stem);
-            stem == Some(&self.slot.name) && volume.kept.is_some() && volume.options.is_empty()
+            let origin = retained::origin(&volume.name);
+            origin == Some(&self.slot.name) && volume.kept.is_some() && volume.options.is_empty()
         };
         let versions = runtime.volumes().into_iter().flatten().filter(is_version);
         let mut names: Vec<String> = versions.map(|volume| volume.name).collect();

@@ -17,7 +17,7 @@ use replication::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, watch};
 use types::last_copy::{self, Deletion};
-use types::{NodeId, ReplicaState, VolumeId};
+use types::{NodeId, ReplicaState, VolumeId, retained};
 
 use crate::commit::Prepared;
 use crate::duty::Duty;
@@ -183,7 +183,7 @@ impl Duty {
         });
         let is_same_volume = !taken.as_ref().is_err_and(is_other_directory);
         if last_copy::check(Deletion::Sync { is_same_volume }).is_err() {
-            self.keep_copy("was the copy before the primary's data was replaced or rolled back")?;
+            self.keep_copy(retained::ROLLED_BACK)?;
         } else if taken.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
             && !Replica::is_present(&dir)
         {

@@ -54,10 +54,8 @@ async fn wait(limit: Duration, is_done: impl Fn() -> bool) {
 impl Node {
     /// `true` if this node is the volume's primary, and its standby has a copy and is answering.
     fn can_sync(&self, slot: &Slot) -> bool {
-        let is_primary = slot.orders.borrow().as_ref().is_some_and(|order| {
-            let volume = &order.volume;
-            volume.home == Some(self.id) && volume.is_leased() && volume.holder_is_whole
-        });
+        let is_primary =
+            slot.orders.borrow().as_ref().is_some_and(|order| self.is_replicating(&order.volume));
         let answered = self.answers.borrow().get(&slot.id).map(|answer| answer.asked);
         let is_recent = |at: Millis| now().0 < at.0 + SILENCE_LIMIT.0;
         is_primary && answered.is_some_and(is_recent) && slot.status().failure.is_none()

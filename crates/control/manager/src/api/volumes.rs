@@ -197,7 +197,7 @@ impl Turn {
             Fault::new(ErrorCode::NotFound, format!("no node has kept data of the name {kept}"))
                 .hint("`shoal volume ls --cluster` lists it as NAME.kept-TIME")
         };
-        let ((name, _), node) = kept.rsplit_once(".kept-").zip(node).ok_or_else(missing)?;
+        let (name, node) = types::retained::origin(kept).zip(node).ok_or_else(missing)?;
         if self.volume(name)?.home != Some(node.id) {
             self.move_volume(name, &node).await?;
         }

@@ -1,7 +1,7 @@
 //! Turns a user's command into a job: which volumes take part, and which node runs it.
 
 use types::limits::SUSPICION_PERIOD;
-use types::{NodeId, Volume, VolumeAction, VolumeJob, VolumePhase};
+use types::{NodeId, Volume, VolumeAction, VolumeJob, VolumePhase, retained};
 
 use super::{can_wait, runs_group_jobs};
 use crate::group::Group;
@@ -142,20 +142,11 @@ fn joins(input: Input<'_>, job: &VolumeJob, volume: &Volume, other: &Volume) -> 
 fn retained_together(input: Input<'_>, volume: &Volume, kept: &str) -> Option<String> {
     /// The volumes of a task are renamed one after the other.
     const APART_MS_MAX: u64 = 10_000;
-    let (_, wanted) = parse_retained(kept)?;
+    let wanted = retained::time(kept)?;
     let locals = input.report(volume.home?)?.volumes.local.iter().filter(|one| one.kept.is_some());
     let versions = locals.filter_map(|local| {
-        let (_, time) = parse_retained(&local.name).filter(|(name, _)| *name == volume.name)?;
-        Some((time.abs_diff(wanted), &local.name))
+        retained::origin(&local.name).filter(|origin| *origin == volume.name)?;
+        Some((retained::time(&local.name)?.0.abs_diff(wanted.0), &local.name))
     });
     versions.min().filter(|(apart, _)| *apart <= APART_MS_MAX).map(|(_, name)| name.clone())
-}
-
-/// Splits `NAME.kept-YYYYMMDD-HHMMSS` into the name and milliseconds since 1970.
-fn parse_retained(name: &str) -> Option<(&str, u64)> {
-    let (name, time) = name.rsplit_once(".kept-")?;
-    let [year, month, day, hour, minute, second] =
-        [0..4, 4..6, 6..8, 9..11, 11..13, 13..15].map(|part| time.get(part).unwrap_or_default());
-    let text = format!("{year}-{month}-{day}T{hour}:{minute}:{second}Z");
-    Some((name, base::time::parse_rfc3339_ns(&text)? / 1_000_000))
 }

@@ -1,7 +1,7 @@
 //! Begins the backups, verifications and prunes that are due, including retries.
 
 use base::{Millis, Timestamp};
-use types::volume_policy::{RETRY_FIRST, RETRY_LONGEST};
+use types::volume_policy::{EMPTY_START_PERIOD, RETRY_FIRST, RETRY_LONGEST};
 use types::{
     ArrivalKind, Attempts, EmptyStart, RepositoryId, Schedule, Volume, VolumeAction, VolumeJob,
     VolumePhase,
@@ -11,8 +11,6 @@ use super::{has_state, runs_group_jobs};
 use crate::Input;
 use crate::group::Group;
 
-/// For so long after a user resumes backups, they still count as backups of the empty start.
-const EMPTY_START_PERIOD: Millis = Millis::from_secs(24 * 3_600);
 /// A verification downloads the whole backup, so it is retried less eagerly.
 const VERIFY_RETRY_FIRST: Millis = Millis::from_secs(300);
 const VERIFY_RETRY_LONGEST: Millis = Millis::from_secs(24 * 3_600);

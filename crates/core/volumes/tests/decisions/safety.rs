@@ -247,3 +247,17 @@ fn a_poor_standby_is_chosen_only_if_no_better_node_turns_up_soon() {
         assert_eq!(scene.pass(&mut memory, 2, &later).holder, Some(node_id(standby)));
     }
 }
+
+#[test]
+fn a_wait_for_a_better_standby_starts_over_after_an_interruption() {
+    let mut scene = Scene::new("node m ready role=manager\nservice db replicas=1", "copies=1");
+    scene.settle();
+    scene.monotonic.0 += 10_000;
+    scene.has("a", ReplicaState::Open);
+    let mut memory = Memory::default();
+    assert_eq!(scene.pass(&mut memory, 2, &["a", "m"]).holder, None);
+    scene.report("a").is_current = false;
+    scene.pass(&mut memory, 60, &["m"]);
+    assert_eq!(scene.pass(&mut memory, 2, &["a", "m"]).holder, None);
+    assert_eq!(scene.pass(&mut memory, 2, &["a", "m"]).holder, Some(node_id("m")));
+}

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use backup::{Repository, Saved, Source};
 use base::{Millis, Timestamp};
 use runtime::VolumeWriters;
-use types::volume_policy::{BACKUP, BACKUP_BEFORE};
+use types::volume_policy::{BACKUP, BACKUP_BEFORE, EMPTY_START_PERIOD};
 use types::{BackupKeep, PruneResult, RepositoryId};
 
 use super::repository::{Access, open_for, policy};
@@ -17,9 +17,6 @@ use crate::lock;
 
 /// A large backup is read back in full this often. Old backups expire only then.
 const READ_BACK_PERIOD: Millis = Millis::from_secs(7 * 86_400);
-
-/// For so long after its creation, a volume may be waiting for its restore.
-const EMPTY_START_PERIOD: Millis = Millis::from_secs(86_400);
 
 /// A member whose directory and repository are in order.
 struct Ready<'a> {

@@ -62,7 +62,8 @@ impl Node {
         health
     }
 
-    fn is_replicating(&self, volume: &Volume) -> bool {
+    /// `true` if this node is the volume's primary, and its standby has a complete copy.
+    pub(crate) fn is_replicating(&self, volume: &Volume) -> bool {
         volume.home == Some(self.id) && volume.is_leased() && volume.holder_is_whole
     }
 
