@@ -16,6 +16,8 @@ use crate::shared_images::run;
 const WRITER: &str = "cat /data/log | wc -c >>/data/found; \
                       trap exit TERM; while echo x >>/data/log; do sleep 0.05; done";
 
+const PRECIOUS: &str = "the only record of something";
+
 fn directory(host: &Host) -> PathBuf {
     host.data_dir().join("volumes/data/_data")
 }
@@ -120,4 +122,36 @@ fn an_unmounted_disk_is_missing_data_and_prune_and_scaling_leave_it_alone() {
     mount();
     wait_until("the task", LONG, || Ok(is_writing(host))).unwrap();
     unmount();
+}
+
+/// Starts `app` on h2 with its standby on h3, and waits until the copy has the file `precious`.
+fn replicated(labels: &[&str]) -> Lab {
+    let lab = joined(1, 2).unwrap();
+    let [manager, primary] = [1, 2].map(|number| lab.host(number));
+    run(manager, "node update --availability pause h1");
+    run(primary, "volume create data");
+    fs::write(directory(primary).join("precious"), PRECIOUS).unwrap();
+    create(&lab, primary, &[&["shoal.copies=1"], labels].concat(), &[]);
+    wait_for_column(manager, "Copy", |copy| copy.starts_with("h3, "));
+    lab
+}
+
+#[test]
+fn a_restore_of_lost_data_does_not_overwrite_the_copy_of_a_standby_that_was_down() {
+    let share = tempfile::tempdir().unwrap();
+    let lab = replicated(&[&format!("shoal.backup={}", share.path().display())]);
+    let [manager, primary, standby] = [1, 2, 3].map(|number| lab.host(number));
+    let precious = directory(primary).join("precious");
+    standby.kill().unwrap();
+    wait_for_column(manager, "Status", |status| status.contains("is down"));
+    // From here on only the standby has the file.
+    fs::remove_file(precious).unwrap();
+    run(manager, "volume backup data");
+    fs::rename(directory(primary), lab.folder().join("lost")).unwrap();
+    wait_for_column(manager, "Status", |status| status.contains("its data is missing"));
+    run(manager, "volume restore data");
+
+    standby.start().unwrap();
+    let retained = standby.data_dir().join("volumes").join(standby.kept_volume().unwrap());
+    assert_eq!(fs::read_to_string(retained.join("_data/precious")).unwrap(), PRECIOUS);
 }

@@ -128,6 +128,12 @@ impl Work {
                 volume.labels.clone_from(&member.order.volume.labels);
                 volume
             });
+            if member.is_rescued() {
+                // A standby that is down now may have the last copy of the lost data. A new
+                // creation time makes it retain that copy instead of syncing the backup over it.
+                let now = interfaces::Clock::now(&clock::SystemClock);
+                volume.created_at_ms = now.0.max(volume.created_at_ms + 1);
+            }
             volume.mark = Some(VolumeMark { job: Some(self.job.number), ..mark });
             let reason = format!("was replaced by {source}");
             kept = duty.node.runtime.replace_volume(staged, volume, &reason)?;
