@@ -83,9 +83,10 @@ impl Node {
         if checked.is_ok() && volume.as_ref().is_some_and(Volume::expects_data) {
             checked = self.runtime.check_volume_writable(&slot.name);
         }
-        if volume.is_some() && !is_primary && matches!(checked, Err(DirectoryFault::Gone)) {
-            // This node has just given the directory up.
-            return None;
+        if volume.is_some() && !is_primary {
+            // Read after the check, in case the directory was given up in between.
+            let has_record = self.local(&slot.name).is_ok_and(|local| local.is_some());
+            return checked.err().filter(|fault| prevents_return(fault, has_record));
         }
         // One bad sector is no reason to stop a task that has nowhere else to go.
         if volume.is_some_and(|volume| self.is_replicating(&volume) && can_escape(slot, &volume)) {
@@ -128,6 +129,17 @@ impl Node {
     }
 }
 
+/// `true` if a failed move must not go back to a former primary with this fault. That holds for
+/// unprotected volumes too, because the move's target would then delete the only copy.
+fn prevents_return(fault: &DirectoryFault, has_record: bool) -> bool {
+    match fault {
+        // A node that gives its directory up removes the record in the same rename.
+        DirectoryFault::Gone => has_record,
+        DirectoryFault::Unknown(_) => false,
+        _ => true,
+    }
+}
+
 /// `true` if a read has failed recently, at a time when the copy was fresh enough for a failover.
 fn can_escape(slot: &Slot, volume: &Volume) -> bool {
     let status = slot.status();
@@ -139,4 +151,16 @@ fn can_escape(slot: &Slot, volume: &Volume) -> bool {
 
 fn record(slot: &Slot) -> Option<Volume> {
     slot.orders.borrow().as_ref().map(|order| order.volume.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_former_primary_that_has_only_its_record_left_has_failed() {
+        assert!(prevents_return(&DirectoryFault::Gone, true));
+        assert!(prevents_return(&DirectoryFault::Replaced, true));
+        assert!(!prevents_return(&DirectoryFault::Gone, false));
+    }
 }
