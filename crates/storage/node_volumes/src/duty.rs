@@ -83,7 +83,7 @@ async fn follow(node: &Arc<Node>, slot: &Arc<Slot>, mut streams: mpsc::Receiver<
 async fn observe(node: &Arc<Node>, slot: &Arc<Slot>) -> io::Result<Option<Found>> {
     let (node, own) = (Arc::clone(node), Arc::clone(slot));
     let found = blocking(move || node.find(own.id, &own.name)).await?;
-    slot.status().found.clone_from(&found);
+    slot.status().observe(found.clone());
     Ok(found)
 }
 

@@ -128,6 +128,7 @@ impl Duty {
             self.slot.set_found(self.volume.generation, ReplicaState::Partial);
             return Ok(());
         };
+        self.slot.status().observe(Some(Found::copy(&self.slot.name, &head)));
         self.with_copy(Replica::open, &head, |copy| {
             copy.begin_check()?;
             let is_wanted = || self.check().is_ok() && self.silent_since() == Some(since);
@@ -174,7 +175,7 @@ impl Duty {
         }
         let mut link = Link::new(stream, self, breaks);
         let taken = self.with_copy(Replica::open_for_sync, &head, |copy| {
-            self.slot.status().found = Some(Found::copy(&head.name, copy.head()));
+            self.slot.status().observe(Some(Found::copy(&head.name, copy.head())));
             let taken = self.take_into(copy, &mut link, home, &head);
             if taken.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
                 copy.abandon()?;

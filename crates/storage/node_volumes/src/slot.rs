@@ -71,6 +71,21 @@ pub(crate) struct Status {
     /// When the standby's whole copy was last read back and found to match the primary.
     pub(crate) verified_at: Option<Millis>,
     pub(crate) damaged_blocks: u64,
+    /// The generation whose copy turned out to be damaged only at its promotion, and a warning.
+    pub(crate) promotion_warning: Option<(u64, String)>,
+}
+
+impl Status {
+    /// Records what is on the disk. The age of the last sync says nothing about another copy, such
+    /// as an old one that has reappeared with its disk.
+    pub(crate) fn observe(&mut self, found: Option<Found>) {
+        let moment = |found: &Option<Found>| found.as_ref().and_then(|found| found.copy_of);
+        if moment(&self.found) != moment(&found) {
+            self.copied_at = None;
+            self.verified_at = None;
+        }
+        self.found = found;
+    }
 }
 
 impl Found {
@@ -107,6 +122,7 @@ impl Slot {
             read_failed_at: None,
             verified_at: None,
             damaged_blocks: 0,
+            promotion_warning: None,
         });
         let (streams, arrived) = mpsc::channel(1);
         let slot = Self {
@@ -147,5 +163,23 @@ impl Slot {
         }
         status.home_heard_at = Some(now());
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_older_copy_does_not_inherit_the_age_of_the_last_sync() {
+        let copy =
+            |moment_ms| Some(Found::copy("data", &Head { round: 1, moment_ms, ..Head::default() }));
+        let (slot, _) = Slot::new(VolumeId::MAX, "data".into(), copy(9), watch::channel(None).1);
+        let mut status = slot.status();
+        status.copied_at = Some(Millis(5));
+        status.observe(copy(9));
+        assert_eq!(status.copied_at, Some(Millis(5)));
+        status.observe(copy(2));
+        assert_eq!(status.copied_at, None);
     }
 }
