@@ -266,6 +266,17 @@ impl ReplicaState {
     }
 }
 
+impl Scrub {
+    /// The status of a volume that has failed over to a copy with this many damaged blocks.
+    #[must_use]
+    pub fn promotion_warning(blocks: u64) -> String {
+        format!(
+            "failed over to a copy with {blocks} damaged blocks: check the data, or restore a \
+             backup"
+        )
+    }
+}
+
 impl ReplicaReport {
     /// A report without figures.
     #[must_use]

@@ -9,8 +9,8 @@ use types::limits::{BEAT_PERIOD_MAX, SUSPICION_PERIOD};
 use types::loss_bound::{self, Outage};
 use types::volume_policy::WORD;
 use types::{
-    ArrivalKind, JobOutcome, LossGuard, NodeId, ReplicaReport, ReplicaState, TaskState, Volume,
-    VolumePhase,
+    ArrivalKind, JobOutcome, LossGuard, NodeId, ReplicaReport, ReplicaState, Scrub, TaskState,
+    Volume, VolumePhase,
 };
 
 use crate::group::{Group, is_in_use, tasks};
@@ -119,10 +119,7 @@ pub(crate) fn decide(input: Input<'_>, group: &mut Group) {
         if let Some(blocks) = copy.scrub.map(|scrub| scrub.damaged_blocks).filter(|n| *n > 0) {
             // A damaged block may be of any age, so no bound holds.
             volume.arrival.iter_mut().for_each(|arrival| arrival.loss = None);
-            let warning = format!(
-                "failed over to a copy with {blocks} damaged blocks: check the data, or restore a \
-                 backup"
-            );
+            let warning = Scrub::promotion_warning(blocks);
             volume.outcome = Some(JobOutcome::new(input.view.index() + 1, Err(warning)));
         }
     }

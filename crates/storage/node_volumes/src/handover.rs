@@ -16,7 +16,7 @@ use replication::{Checksums, Replica, Sender};
 use runtime::{ContainerRuntime, Volume};
 use safefs::remove;
 use types::last_copy::{self, Deletion, LastCopy, Permit};
-use types::{ArrivalKind, VolumeArrival, VolumeId, retained};
+use types::{ArrivalKind, Scrub, VolumeArrival, VolumeId, retained};
 
 use crate::duty::Duty;
 use crate::holder::CHECK_BYTES;
@@ -95,7 +95,7 @@ impl Duty {
     /// Deals with damage in a copy that is about to be promoted.
     fn vet(&self, copy: &mut Replica) -> io::Result<()> {
         let is_move = self.volume.arrival.is_some_and(|one| one.kind == ArrivalKind::Move);
-        if !is_move && !copy.is_built() {
+        if !is_move {
             // The managers fail over to a copy with known damage only if a user accepts the loss.
             copy.fill_gaps()?;
         } else if !copy.is_built() {
@@ -114,6 +114,11 @@ impl Duty {
             ))),
             blocks => {
                 tracing::error!(volume = self.slot.name, blocks, "promoting a damaged copy");
+                // The managers give a bound on the loss only for a copy that they think is intact.
+                if self.volume.arrival.is_some_and(|arrival| arrival.loss.is_some()) {
+                    let warning = Scrub::promotion_warning(blocks);
+                    self.slot.status().promotion_warning = Some((self.volume.generation, warning));
+                }
                 Ok(())
             }
         }

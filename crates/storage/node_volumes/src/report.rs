@@ -138,10 +138,12 @@ impl Node {
             Some(failure) => health.failing.contains(&slot.id).then(|| failure.clone()),
             None => in_the_way.err().map(|error| error.to_string()).or(status.problem.clone()),
         };
+        let warning = status.promotion_warning.as_ref().filter(|(of, _)| *of == generation);
         let remarks: Vec<&str> = health
             .nested
             .get(&slot.id)
             .into_iter()
+            .chain(warning.map(|(_, warning)| warning))
             .chain(&status.remark)
             .map(String::as_str)
             .collect();

@@ -155,3 +155,20 @@ fn a_restore_of_lost_data_does_not_overwrite_the_copy_of_a_standby_that_was_down
     let retained = standby.data_dir().join("volumes").join(standby.kept_volume().unwrap());
     assert_eq!(fs::read_to_string(retained.join("_data/precious")).unwrap(), PRECIOUS);
 }
+
+#[test]
+fn damage_that_only_the_promotion_finds_is_shown() {
+    let lab = replicated(&[]);
+    let [manager, primary, standby] = [1, 2, 3].map(|number| lab.host(number));
+    fs::rename(directory(primary), lab.folder().join("lost")).unwrap();
+    // The standby now waits for its lease promise to expire.
+    wait_for_column(manager, "Status", |status| status.contains("opens on h3"));
+    let copy = fs::read_dir(standby.data_dir().join("volumes/.copies")).unwrap().next().unwrap();
+    for object in fs::read_dir(copy.unwrap().path().join(".copy/objects")).unwrap() {
+        let path = object.unwrap().path();
+        if fs::read(&path).unwrap() == PRECIOUS.as_bytes() {
+            fs::write(path, "").unwrap();
+        }
+    }
+    wait_for_column(manager, "Status", |status| status.contains("a copy with 1 damaged blocks"));
+}

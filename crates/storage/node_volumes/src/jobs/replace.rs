@@ -137,6 +137,7 @@ impl Work {
             volume.mark = Some(VolumeMark { job: Some(self.job.number), ..mark });
             let reason = format!("was replaced by {source}");
             kept = duty.node.runtime.replace_volume(staged, volume, &reason)?;
+            duty.slot.status().promotion_warning = None;
         }
         member.note_created().map(|()| kept)
     }
