@@ -25,7 +25,7 @@ use types::{NodeId, Scrub, Volume, VolumeId, VolumePhase, limits};
 pub use facts::{CONFIRMATION_MAX, Facts, NodeReport};
 pub use group::group_of;
 pub use jobs::{JobRefusal, JobRequest, request_job};
-pub use words::{check_start, check_target, explain, status};
+pub use words::{check_start, check_target, explain, start_warnings, status};
 
 /// Everything that a decision reads.
 #[derive(Clone, Copy)]

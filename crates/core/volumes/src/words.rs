@@ -5,7 +5,10 @@
 
 use base::Millis;
 use types::volume_policy::WORD;
-use types::{ArrivalKind, LossGuard, Node, NodeId, Volume, VolumePhase, VolumePolicy, limits};
+use types::{
+    ArrivalKind, LocalVolume, LossGuard, Node, NodeId, Volume, VolumePhase, VolumePolicy, limits,
+    retained,
+};
 
 use crate::group::{Group, is_indispensable};
 use crate::{Input, Memory, failover, jobs, moves};
@@ -49,6 +52,24 @@ pub fn check_start(input: Input<'_>, volume: &Volume) -> Result<Option<String>, 
     failover::refuge(input, &group).map(|_| failover::obstacle(input, &group))
 }
 
+/// Warns of each copy that accepting the loss would promote although nobody has verified it.
+#[must_use]
+pub fn start_warnings(input: Input<'_>, volume: &Volume) -> Vec<String> {
+    let warning = |member: &Volume| {
+        let (node, copy) = failover::best_copy(input, member)?;
+        let is_verified = copy.scrub.is_some_and(|scrub| scrub.verified_age.is_some());
+        (!is_verified).then(|| {
+            format!(
+                "{}: the copy on {} could not be compared with the primary's data, because it is \
+                 new or its daemon has restarted: check the data, or restore a backup",
+                member.name,
+                input.view.node_name(node)
+            )
+        })
+    };
+    Group::of(input.view, volume).volumes.iter().filter_map(warning).collect()
+}
+
 /// Everything about the volume that is under way or wrong; empty if all is well.
 #[must_use]
 pub fn status(input: Input<'_>, volume: &Volume) -> Vec<String> {
@@ -72,6 +93,7 @@ pub fn status(input: Input<'_>, volume: &Volume) -> Vec<String> {
             lines.push(format!("has to leave {home}, and no other node can take it"));
         }
     }
+    lines.extend(rollback(input, volume));
     lines.extend(of_copy(input, volume, &group));
     lines.extend(
         [volume.home, volume.holder].into_iter().filter_map(|node| input.problem(volume, node)),
@@ -79,6 +101,23 @@ pub fn status(input: Input<'_>, volume: &Volume) -> Vec<String> {
     lines.extend(volume.outcome.clone().and_then(|outcome| outcome.result.err()));
     lines.extend(input.replica(volume, volume.home).and_then(|replica| replica.remark.clone()));
     lines
+}
+
+/// Names the newest copy that a standby retained because the primary came back with other data.
+fn rollback(input: Input<'_>, volume: &Volume) -> Option<String> {
+    let is_evidence = |local: &&LocalVolume| {
+        local.kept.as_ref().is_some_and(|reason| reason.starts_with(retained::ROLLED_BACK))
+            && retained::origin(&local.name) == Some(&volume.name)
+    };
+    let found = input.facts.reports.iter().flat_map(|(node, report)| {
+        report.volumes.local.iter().filter(is_evidence).map(move |local| (&local.name, *node))
+    });
+    let (name, node) = found.max()?;
+    Some(format!(
+        "its data was replaced or rolled back on disk, so {name} on {} may be newer: run `shoal \
+         volume use {name}`, or remove that volume",
+        input.view.node_name(node)
+    ))
 }
 
 fn of_stranded(input: Input<'_>, volume: &Volume, group: &Group) -> String {

@@ -161,6 +161,8 @@ impl Turn {
 
     /// Opens a volume whose node or disk is lost: from its newest copy, or empty if it has none.
     pub async fn start_volume(&self, name: &str, accepts_loss: bool) -> Result<String, Fault> {
+        let volume = self.volume(name)?;
+        let warnings = self.api.with_volumes(|input| volumes::start_warnings(input, &volume));
         let before = self
             .edit(name, |input, volume| {
                 let obstacle = volumes::check_start(input, volume)
@@ -179,7 +181,8 @@ impl Turn {
             return Err(refusal(format!("{name} could not be started")).hint(hint));
         }
         self.until_used(name).await?;
-        Ok(self.explain_volumes(|volume| volume.id == before.id).join("\n"))
+        let lines = self.explain_volumes(|volume| volume.id == before.id);
+        Ok([lines, warnings].concat().join("\n"))
     }
 
     /// Exchanges a volume's data with kept data, on the node that has that.

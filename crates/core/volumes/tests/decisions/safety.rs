@@ -261,3 +261,35 @@ fn a_wait_for_a_better_standby_starts_over_after_an_interruption() {
     assert_eq!(scene.pass(&mut memory, 2, &["a", "m"]).holder, None);
     assert_eq!(scene.pass(&mut memory, 2, &["a", "m"]).holder, Some(node_id("m")));
 }
+
+#[test]
+fn a_rollback_of_the_primary_is_shown_until_the_retained_copy_is_gone() {
+    let mut scene = Scene::copied();
+    let retained = |name: &str, reason: &str| LocalVolume {
+        name: format!("{name}.kept-20261224-120312"),
+        kept: Some(reason.into()),
+        ..LocalVolume::default()
+    };
+    let rolled_back = types::retained::ROLLED_BACK;
+    for (local, is_shown) in [
+        (retained("data", rolled_back), true),
+        (retained("data", "was replaced by its backup"), false),
+        (retained("other", rolled_back), false),
+    ] {
+        scene.report("c").volumes.local = vec![local];
+        let volume = scene.settle();
+        let lines = volumes::explain(scene.input(), &volume).concat();
+        assert_eq!(lines.contains("data.kept-20261224-120312 on c may be newer"), is_shown);
+    }
+}
+
+#[test]
+fn accepting_the_loss_warns_of_a_copy_that_is_not_verified() {
+    let mut scene = Scene::stranded(16_000, 85_000);
+    for (verified_age, warnings) in [(None, 1), (Some(Millis(90_000)), 0)] {
+        scene.report("c").volumes.replicas[0].scrub =
+            Some(Scrub { verified_age, damaged_blocks: 0 });
+        let volume = scene.settle();
+        assert_eq!(volumes::start_warnings(scene.input(), &volume).len(), warnings);
+    }
+}
