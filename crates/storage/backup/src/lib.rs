@@ -9,6 +9,7 @@ mod blobs;
 mod check;
 mod choose;
 mod crypto;
+mod deadline;
 mod fetch;
 mod index;
 mod keep;

@@ -3,14 +3,17 @@
 //! Owns: files by their paths below it. Does not know: what they hold.
 //! Invariant: a file that was put is there as a whole, also after a power cut.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 
+use crate::deadline;
 use crate::s3::Bucket;
 
 #[derive(Debug)]
@@ -33,7 +36,7 @@ impl Target {
         self.about(
             path,
             match self {
-                Self::Folder(root) => write(root, Path::new(path), &bytes),
+                Self::Folder(root) => on_share(root, path, move |path| write(path, &bytes)),
                 Self::S3(bucket) => bucket.put(path, bytes),
             },
         )
@@ -44,7 +47,9 @@ impl Target {
         self.about(
             path,
             match self {
-                Self::Folder(root) => read(&root.join(path), part.unwrap_or(0..FILE_BYTES_MAX)),
+                Self::Folder(root) => {
+                    on_share(root, path, |path| read(path, part.unwrap_or(0..FILE_BYTES_MAX)))
+                }
                 Self::S3(bucket) => bucket.get(path, part),
             },
         )
@@ -52,10 +57,8 @@ impl Target {
 
     /// Reads a whole file from the disk or the server, even if it was only just written.
     pub fn get_uncached(&self, path: &str) -> io::Result<Vec<u8>> {
-        if let Self::Folder(root) = self
-            && let Ok(file) = File::open(root.join(path))
-        {
-            let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+        if let Self::Folder(root) = self {
+            self.about(path, on_share(root, path, evict))?;
         }
         self.get(path, None)
     }
@@ -65,7 +68,7 @@ impl Target {
         self.about(
             dir,
             match self {
-                Self::Folder(root) => list(&root.join(dir), 1),
+                Self::Folder(root) => list(root, dir),
                 Self::S3(bucket) => bucket.list(&format!("{dir}/")),
             },
         )
@@ -74,7 +77,7 @@ impl Target {
     /// The files at the top level whose names begin with `prefix`.
     pub fn list_top(&self, prefix: &str) -> io::Result<Vec<Listed>> {
         let all = match self {
-            Self::Folder(root) => list(root, 0),
+            Self::Folder(root) => on_share(root, "", read_directory).map(|(files, _)| files),
             Self::S3(bucket) => bucket.list(prefix),
         };
         Ok(self.about("", all)?.into_iter().filter(|file| file.name.starts_with(prefix)).collect())
@@ -85,13 +88,7 @@ impl Target {
         self.about(
             path,
             match self {
-                Self::Folder(root) => {
-                    let path = root.join(path);
-                    match fs::remove_file(&path) {
-                        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-                        removed => removed.and_then(|()| sync_dir(path.parent().unwrap_or(root))),
-                    }
-                }
+                Self::Folder(root) => on_share(root, path, remove),
                 Self::S3(bucket) => bucket.remove(path),
             },
         )
@@ -113,15 +110,36 @@ impl Target {
     }
 }
 
-fn write(root: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
+/// Calls `call` with the full path, and gives up if the share hangs.
+fn on_share<T: Send + 'static>(
+    root: &Path,
+    path: impl AsRef<Path>,
+    call: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
     let path = root.join(path);
-    let dir = path.parent().unwrap_or(root);
+    deadline::run(root, CALL_LIMIT, move || call(&path))
+}
+
+fn evict(path: &Path) -> io::Result<()> {
+    let _ = posix_fadvise(File::open(path)?, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+    Ok(())
+}
+
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.and_then(|()| path.parent().map_or(Ok(()), sync_dir)),
+    }
+}
+
+fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let dir = path.parent().unwrap_or(path);
     let new = dir.ancestors().take_while(|dir| !dir.exists()).count();
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let mut file = tempfile::NamedTempFile::new_in(dir)?;
     file.write_all(bytes)?;
     file.as_file().sync_all()?;
-    file.persist(&path)?;
+    file.persist(path)?;
     dir.ancestors().take(new + 1).try_for_each(sync_dir)
 }
 
@@ -141,21 +159,32 @@ fn read(path: &Path, part: Range<u64>) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn list(dir: &Path, depth: u8) -> io::Result<Vec<Listed>> {
+/// Each directory has its own time limit, because a repository can have any number of packs.
+fn list(root: &Path, dir: &str) -> io::Result<Vec<Listed>> {
+    let (mut files, subdirectories) = on_share(root, dir, read_directory)?;
+    for name in subdirectories {
+        files.extend(on_share(root, Path::new(dir).join(name), read_directory)?.0);
+    }
+    Ok(files)
+}
+
+/// Returns the files, and the names of the subdirectories.
+fn read_directory(dir: &Path) -> io::Result<(Vec<Listed>, Vec<OsString>)> {
     let entries = match fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Default::default()),
         entries => entries?,
     };
-    let mut all = Vec::new();
+    let mut files = Vec::new();
+    let mut subdirectories = Vec::new();
     for entry in entries {
         let entry = entry?;
-        if !entry.file_type()?.is_dir() {
-            all.extend(describe(&entry));
-        } else if depth > 0 {
-            all.extend(list(&entry.path(), depth - 1)?);
+        if entry.file_type()?.is_dir() {
+            subdirectories.push(entry.file_name());
+        } else {
+            files.extend(describe(&entry));
         }
     }
-    Ok(all)
+    Ok((files, subdirectories))
 }
 
 /// A file that cannot be examined is listed as empty, so that it counts as damaged, not as absent.
@@ -167,6 +196,9 @@ fn describe(entry: &fs::DirEntry) -> Option<Listed> {
         modified: metadata.and_then(|metadata| metadata.modified().ok()?.try_into().ok()),
     })
 }
+
+/// Enough to transfer a pack at 1 Mbit/s.
+const CALL_LIMIT: Duration = Duration::from_secs(180);
 
 /// Of a file or a blob: the list of a directory with two million names.
 pub(crate) const FILE_BYTES_MAX: u64 = 1 << 30;
