@@ -140,6 +140,7 @@ fn of_survival(table: Table) -> Table {
         .on(POST, "/shoal/volumes/{}/start", Write, Admin, cluster::volumes::start)
         .on(POST, "/shoal/volumes/{}/use", Write, Admin, cluster::volumes::use_kept)
         .on(POST, "/shoal/volumes/{}/backup", Write, Deploy, cluster::volumes::backup)
+        .on(POST, "/shoal/volumes/{}/cancel", Write, Deploy, cluster::volumes::cancel)
         .on(POST, "/shoal/volumes/{}/verify", Write, Deploy, cluster::volumes::verify)
         .on(POST, "/shoal/volumes/{}/restore", Write, Admin, cluster::volumes::restore)
         .on(GET, "/shoal/volumes/{}/backups", Leader, View, cluster::volumes::backups)

@@ -9,17 +9,22 @@ mod request;
 mod schedule;
 mod status;
 
+use base::Millis;
 use types::{
     ArrivalKind, JobOutcome, NodeId, Volume, VolumeAction, VolumeJob, VolumePhase, limits,
 };
 
 use self::outcome::{end, fail};
-pub use self::request::{JobRefusal, JobRequest, request_job};
+pub use self::request::{JobRefusal, JobRequest, cancel_job, request_job};
 pub(crate) use self::status::{explain, status};
 use crate::group::{Group, is_in_use};
-use crate::{Input, failover, moves};
+use crate::timers::Wait;
+use crate::{Input, Memory, failover, moves};
 
-pub(crate) fn decide(input: Input<'_>, group: &mut Group) {
+/// A move or a drain waits this long for a job that only reads, and then interrupts it.
+const MOVE_PATIENCE: Millis = Millis::from_secs(60);
+
+pub(crate) fn decide(input: Input<'_>, memory: &mut Memory, group: &mut Group) {
     group.volumes.iter_mut().for_each(|volume| schedule::update_state(input, volume));
     let mut busy: Vec<&mut Volume> =
         group.volumes.iter_mut().filter(|volume| volume.job.is_some()).collect();
@@ -28,7 +33,7 @@ pub(crate) fn decide(input: Input<'_>, group: &mut Group) {
         let is_shared = |other: &mut &mut Volume| job.group.contains(&other.id) && has(other, &job);
         let mut members: Vec<&mut Volume> = busy.extract_if(.., is_shared).collect();
         members.push(first);
-        step(input, &job, &mut members);
+        step(input, memory, &job, &mut members);
     }
     schedule::begin(input, group);
 }
@@ -72,7 +77,7 @@ fn reported<'a>(input: Input<'a>, volume: &Volume, job: &VolumeJob) -> Option<&'
     outcome.filter(|outcome| outcome.number == job.number)
 }
 
-fn step(input: Input<'_>, job: &VolumeJob, members: &mut [&mut Volume]) {
+fn step(input: Input<'_>, memory: &mut Memory, job: &VolumeJob, members: &mut [&mut Volume]) {
     let outcomes: Option<Vec<&JobOutcome>> =
         members.iter().map(|volume| reported(input, volume, job)).collect();
     if let Some(outcomes) = outcomes.as_ref().filter(|all| all.iter().all(|one| !one.is_fetched)) {
@@ -95,6 +100,9 @@ fn step(input: Input<'_>, job: &VolumeJob, members: &mut [&mut Volume]) {
         return members.iter_mut().for_each(|volume| fail(input, volume, &why));
     }
     if !job.action.replaces_data() {
+        if is_moving && memory.timers.elapsed(input, members[0].id, Wait::Job) >= MOVE_PATIENCE {
+            members.iter_mut().for_each(|volume| fail(input, volume, "a move has interrupted it"));
+        }
         return;
     }
     let is_ready = !job.fetches_first() || outcomes.is_some();

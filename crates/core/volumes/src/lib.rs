@@ -24,7 +24,7 @@ use types::{NodeId, Scrub, Volume, VolumeId, VolumePhase, limits};
 
 pub use facts::{CONFIRMATION_MAX, Facts, NodeReport};
 pub use group::group_of;
-pub use jobs::{JobRefusal, JobRequest, request_job};
+pub use jobs::{JobRefusal, JobRequest, cancel_job, request_job};
 pub use words::{check_start, check_target, explain, start_warnings, status};
 
 /// Everything that a decision reads.
@@ -60,12 +60,12 @@ pub fn decide(input: Input<'_>, memory: &mut Memory) -> Vec<ChangeSet> {
         if group.volumes.iter().all(|volume| is_stored(input.view, volume))
             && !input.view.is_settling(input.now)
         {
-            jobs::decide(input, &mut group);
+            jobs::decide(input, memory, &mut group);
             failover::decide_missing(input, &mut group);
             moves::decide(input, memory, &mut group, &mut balancing);
             failover::decide(input, &mut group);
             // Again, so that a restore can take over a volume before it admits tasks.
-            jobs::decide(input, &mut group);
+            jobs::decide(input, memory, &mut group);
             holders::decide(input, memory, &mut group);
             group.volumes.iter_mut().for_each(|volume| guard::decide(input, volume));
         } else if input.view.is_settling(input.now) {

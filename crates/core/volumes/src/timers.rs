@@ -14,6 +14,8 @@ use crate::Input;
 pub(crate) enum Wait {
     /// A move waits for its last sync.
     LastSync,
+    /// A move waits for a job, such as a backup.
+    Job,
     /// The only candidates for a first standby have drawbacks.
     FirstStandby,
     /// Another node would be a better standby.

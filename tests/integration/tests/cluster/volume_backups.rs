@@ -158,3 +158,21 @@ fn one_command_restores_the_volumes_of_a_node_that_is_down() {
     assert_eq!(starts(&lab, 2), ["empty".to_owned(), count(manager, "look").to_string()]);
     run(manager, "volume backup data");
 }
+
+#[test]
+fn a_backup_on_a_share_that_hangs_can_be_cancelled_and_holds_up_no_move() {
+    let lab = start(&[]);
+    let manager = lab.host(1);
+    refused(manager, "volume backup --cancel data", "is not being backed up");
+    // Opening a FIFO blocks, as any call to a hung share does.
+    let config = lab.folder().join("share/config");
+    fs::remove_file(&config).unwrap();
+    manager.inside("mkfifo", &[config.to_str().unwrap()]).unwrap().ok().unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| refused(manager, "volume backup data", "a user has cancelled it"));
+        wait_for_status(manager, "is being backed up");
+        assert_eq!(run(manager, "volume backup --cancel log").lines().count(), 2);
+    });
+    run(manager, "volume move data h1");
+    assert!(count(manager, "data") > 0);
+}

@@ -249,6 +249,26 @@ impl Turn {
         Ok(lines.join("\n"))
     }
 
+    /// Cancels the backup, verification or prune that is under way for a volume and its group.
+    pub async fn cancel_volume_job(&self, name: &str) -> Result<String, Fault> {
+        let mut tries = 0;
+        loop {
+            let members = self.api.with_volumes(|input| {
+                find(input.view, name).map(|volume| volumes::cancel_job(input, &volume))
+            })?;
+            if members.is_empty() {
+                return Err(refusal(format!("{name} is not being backed up, verified or pruned")));
+            }
+            let lines: Vec<_> =
+                members.iter().map(|one| format!("{}: cancelled", one.name)).collect();
+            let changes = members.into_iter().map(|one| Change::SetVolume(Box::new(one)));
+            match self.write(changes.collect()).await {
+                Err(fault) if fault.code == ErrorCode::OutOfDate && tries < TRIES_MAX => tries += 1,
+                written => return written.map(|_| lines.join("\n")),
+            }
+        }
+    }
+
     async fn begin_job(&self, name: &str, request: &JobRequest) -> Result<Vec<Volume>, Fault> {
         let ask = |input: Input<'_>, volume: &Volume| volumes::request_job(input, volume, request);
         let mut tries = 0;

@@ -3,7 +3,7 @@
 use types::limits::SUSPICION_PERIOD;
 use types::{NodeId, Volume, VolumeAction, VolumeJob, VolumePhase, retained};
 
-use super::{can_wait, runs_group_jobs};
+use super::{can_wait, fail, has, runs_group_jobs};
 use crate::group::Group;
 use crate::{Input, failover};
 
@@ -88,6 +88,27 @@ pub fn request_job(
             Some(VolumeJob { is_rescue: is_stranded && job.fetches_first(), ..job.clone() });
     }
     Ok(members)
+}
+
+/// Ends the volume's backup, verification or prune, and returns the records of all volumes in that
+/// job. The result is empty if no such job is under way.
+#[must_use]
+pub fn cancel_job(input: Input<'_>, volume: &Volume) -> Vec<Volume> {
+    let can_cancel = |job: &&VolumeJob| {
+        matches!(job.action, VolumeAction::Backup | VolumeAction::Verify | VolumeAction::Prune)
+    };
+    let Some(job) = volume.job.as_ref().filter(can_cancel) else { return Vec::new() };
+    let mut members = Vec::new();
+    for other in input.view.volumes() {
+        if other.id == volume.id || job.group.contains(&other.id) && has(other, job) {
+            let mut member = Volume::clone(other);
+            // A scheduled job that fails is retried within seconds.
+            member.job = Some(VolumeJob { is_scheduled: false, ..job.clone() });
+            fail(input, &mut member, "a user has cancelled it");
+            members.push(member);
+        }
+    }
+    members
 }
 
 fn choose_node(

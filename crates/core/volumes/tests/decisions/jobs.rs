@@ -258,3 +258,37 @@ fn a_restore_waits_to_see_whether_a_silent_node_is_down() {
     scene.monotonic.0 += 10_000;
     assert_eq!(scene.ask(RESTORE), Err(JobRefusal::Busy));
 }
+
+#[test]
+fn a_move_waits_a_minute_for_a_backup_and_for_ever_for_a_restore() {
+    for (action, phase) in
+        [(VolumeAction::Backup, VolumePhase::CatchingUp), (RESTORE, VolumePhase::Open)]
+    {
+        let mut scene = Scene::backed_up(&["data"], "backup=/mnt");
+        scene.ask(action.clone()).unwrap();
+        scene.edit(|volume| volume.target = Some(node_id("b")));
+        let mut memory = Memory::default();
+        assert!(scene.pass(&mut memory, 60, &["a", "b"]).job.is_some());
+        let volume = scene.pass(&mut memory, 1, &["a", "b"]);
+        assert_eq!(volume.phase, phase);
+        let is_shown = scene.said().contains("not backed up: a move has interrupted it");
+        assert_eq!(is_shown, action == VolumeAction::Backup);
+    }
+}
+
+#[test]
+fn a_cancelled_backup_ends_for_its_whole_group_and_waits_for_its_schedule() {
+    let mut scene = Scene::backed_up(&["data", "log"], "backup=/mnt");
+    assert_eq!(scene.after(DAY), Some(VolumeAction::Backup));
+    let volume = scene.settle();
+    let members = volumes::cancel_job(scene.input(), &volume);
+    assert_eq!(members.len(), 2);
+    for member in members {
+        apply(&mut scene.view, Author::Api, Change::SetVolume(Box::new(member)));
+    }
+    assert_eq!(scene.after(600), None);
+    assert_eq!(scene.said(), "not backed up: a user has cancelled it");
+    scene.ask(RESTORE).unwrap();
+    let volume = scene.settle();
+    assert_eq!(volumes::cancel_job(scene.input(), &volume), []);
+}

@@ -5,7 +5,7 @@ use types::{LossGuard, Scrub};
 use super::*;
 
 impl Scene {
-    fn edit(&mut self, change: impl FnOnce(&mut Volume)) {
+    pub(super) fn edit(&mut self, change: impl FnOnce(&mut Volume)) {
         let mut volume = Volume::clone(self.view.volume("data").unwrap());
         change(&mut volume);
         apply(&mut self.view, Author::Api, Change::SetVolume(Box::new(volume)));
@@ -27,7 +27,7 @@ impl Scene {
     }
 
     /// Lets time pass for a leader that keeps its timers, and hears these nodes.
-    fn pass(&mut self, memory: &mut Memory, seconds: u64, nodes: &[&str]) -> Volume {
+    pub(super) fn pass(&mut self, memory: &mut Memory, seconds: u64, nodes: &[&str]) -> Volume {
         for _ in 0..seconds {
             self.monotonic.0 += 1_000;
             self.now = self.now + Millis(1_000);

@@ -44,6 +44,10 @@ pub(crate) async fn backup(turn: Turn, request: ApiRequest) -> Answer {
     run_job(&turn, request, VolumeAction::Backup).await
 }
 
+pub(crate) async fn cancel(turn: Turn, request: ApiRequest) -> Answer {
+    said(turn.cancel_volume_job(&request.parameter).await)
+}
+
 pub(crate) async fn verify(turn: Turn, request: ApiRequest) -> Answer {
     run_job(&turn, request, VolumeAction::Verify).await
 }

@@ -50,6 +50,9 @@ pub(crate) enum Command {
         /// Accept a target that has no repository, or another one than earlier backups went to
         #[arg(long)]
         new_repository: bool,
+        /// Cancel the backup, verification or prune that is under way
+        #[arg(long, conflicts_with = "new_repository")]
+        cancel: bool,
         volume: String,
     },
     /// Restore the last backup of a volume to a temporary directory, and check it
@@ -95,7 +98,8 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
             (volume, format!("start?accept-loss={accept_loss}"))
         }
         Command::Use { kept, only } => (kept, format!("use?only={only}")),
-        Command::Backup { volume, new_repository } => {
+        Command::Backup { volume, cancel: true, .. } => (volume, "cancel".into()),
+        Command::Backup { volume, new_repository, .. } => {
             (volume, format!("backup?new-repository={new_repository}"))
         }
         Command::Verify { volume } => (volume, "verify".into()),
