@@ -12,6 +12,8 @@ use crate::{NodeId, VolumeId};
 pub struct BackupState {
     /// The repository that the last backup went to.
     pub repository: Option<RepositoryId>,
+    /// The repositories at the volume's previous targets, the latest first.
+    pub earlier_repositories: Vec<RepositoryId>,
     /// When the volume that was last backed up or restored had been created. Another time means
     /// that somebody has created a new volume in its place.
     pub data_created: Option<Timestamp>,
@@ -147,8 +149,29 @@ pub struct VerifyMount {
     pub target: String,
 }
 
+const EARLIER_REPOSITORIES_MAX: usize = 8;
+
 impl BackupState {
-    /// The ID that the repository at `target` must have, if it must exist.
+    /// The ID that the repository at `target` must have, if backups have gone there before.
+    #[must_use]
+    pub fn expected_repository(&self, target: &str) -> Option<&str> {
+        let mut all = self.repository.iter().chain(&self.earlier_repositories);
+        all.find(|known| known.target == target.trim_end_matches('/')).map(|known| &*known.id)
+    }
+
+    /// Records the repository that a job has used, and forgets the results from any other.
+    pub fn set_repository(&mut self, found: &RepositoryId) {
+        let previous = self.repository.replace(found.clone());
+        let Some(previous) = previous.filter(|previous| previous != found) else { return };
+        self.latest = None;
+        self.read_back = None;
+        self.verified = None;
+        self.earlier_repositories.insert(0, previous);
+        self.earlier_repositories.retain(|earlier| earlier.target != found.target);
+        self.earlier_repositories.truncate(EARLIER_REPOSITORIES_MAX);
+    }
+
+    /// The ID of the repository at `target`, if the last backup went there.
     #[must_use]
     pub fn repository_at(&self, target: &str) -> Option<&str> {
         let known = self.repository.as_ref();

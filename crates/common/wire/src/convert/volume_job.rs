@@ -17,6 +17,12 @@ fn millis(time: Option<Timestamp>) -> Option<u64> {
 pub(super) fn backups_to_wire(state: &BackupState) -> Option<v1::BackupState> {
     (*state != BackupState::default()).then(|| v1::BackupState {
         repository: state.repository.clone().map(repository_to_wire),
+        earlier_repositories: state
+            .earlier_repositories
+            .iter()
+            .cloned()
+            .map(repository_to_wire)
+            .collect(),
         data_created: millis(state.data_created),
         empty_start: millis(state.empty_start.map(|start| start.at)),
         resumed: millis(state.empty_start.and_then(|start| start.resumed)),
@@ -35,6 +41,7 @@ pub(super) fn backups(form: v1::BackupState) -> BackupState {
     let resumed = form.resumed.map(Timestamp);
     BackupState {
         repository: form.repository.map(repository),
+        earlier_repositories: form.earlier_repositories.into_iter().map(repository).collect(),
         data_created: form.data_created.map(Timestamp),
         empty_start: form.empty_start.map(|at| EmptyStart { at: Timestamp(at), resumed }),
         latest: form.latest.map(Timestamp),

@@ -346,6 +346,7 @@ fn backup_state() -> types::BackupState {
     let time = |millis| Some(base::Timestamp(millis));
     types::BackupState {
         repository: Some(types::RepositoryId::new("/share", "cd")),
+        earlier_repositories: vec![types::RepositoryId::new("/old", "ef")],
         data_created: time(1),
         empty_start: Some(types::EmptyStart { at: base::Timestamp(2), resumed: time(3) }),
         latest: time(7),

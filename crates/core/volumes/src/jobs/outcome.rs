@@ -67,12 +67,7 @@ fn update_state(
     let unknown = is_unreported.then(|| RepositoryId::new(&target, ""));
     let found = findings.repository.as_ref().or(unknown.as_ref());
     if let Some(found) = found.filter(|found| found.target == target.trim_end_matches('/')) {
-        if state.repository.as_ref().is_some_and(|known| known != found) {
-            state.latest = None;
-            state.read_back = None;
-            state.verified = None;
-        }
-        state.repository = Some(found.clone());
+        state.set_repository(found);
     }
     match job.action {
         VolumeAction::Backup => record_backup(input, state, job, error, findings),

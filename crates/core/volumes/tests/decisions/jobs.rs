@@ -292,3 +292,17 @@ fn a_cancelled_backup_ends_for_its_whole_group_and_waits_for_its_schedule() {
     let volume = scene.settle();
     assert_eq!(volumes::cancel_job(scene.input(), &volume), []);
 }
+
+#[test]
+fn the_repository_of_an_earlier_target_is_still_expected_there() {
+    let mut state = Scene::backed_up(&["data"], "backup=/mnt").settle().backups;
+    state.set_repository(&RepositoryId::new("/other", "two"));
+    assert_eq!(state.expected_repository("/mnt/"), Some("one"));
+    assert_eq!(state.repository_at("/mnt"), None);
+    state.set_repository(&RepositoryId::new("/mnt", "accepted"));
+    assert_eq!(state.earlier_repositories, [RepositoryId::new("/other", "two")]);
+    for number in 0..20 {
+        state.set_repository(&RepositoryId::new(&format!("/{number}"), "id"));
+    }
+    assert_eq!(state.earlier_repositories.len(), 8);
+}

@@ -73,7 +73,7 @@ fn open(
     let keys = keys.ok_or_else(|| io::Error::other("no manager has sent the password yet"))?;
     let target = open_target(&place, keys.target_secret.as_ref().map(|secret| &*secret.0))?;
     let password = &keys.password.0;
-    let Some(expected) = volume.backups.repository_at(&place).filter(|_| !accepts_any) else {
+    let Some(expected) = volume.backups.expected_repository(&place).filter(|_| !accepts_any) else {
         return match access {
             Access::Read => Repository::open(target, password),
             Access::Write => Repository::open_or_create(target, password),
