@@ -22,6 +22,7 @@ mod restore;
 mod s3;
 mod save;
 mod snapshot;
+mod spool;
 mod target;
 
 use std::io;

@@ -7,9 +7,7 @@
 //! damaged, the directories are read once more, and the lost blobs are uploaded again.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -20,6 +18,7 @@ use crate::crypto::Id;
 use crate::index::{BlobKey, INDEX, Index, Kind, pack_path};
 use crate::lock::{Lock, insist};
 use crate::node::{Node, write_directory};
+use crate::spool::{Spool, Spooled};
 use crate::{Proceed, Repository, Snapshot, bad, check};
 
 /// One directory to back up.
@@ -51,10 +50,7 @@ struct Saver<'a> {
     blobs: Blobs<'a>,
     /// By object and number.
     chunks: BTreeMap<(u64, u64), Chunk>,
-    /// The bytes of patches, in a file without a name.
-    spool: File,
-    spooled: u64,
-    scratch: &'a Path,
+    spool: Spool<'a>,
     /// The blobs of the snapshot.
     used: BTreeSet<BlobKey>,
     /// Packs that were read back and found intact.
@@ -65,12 +61,12 @@ struct Saver<'a> {
 struct Chunk {
     /// A blob, and its length.
     base: Option<(Id, usize)>,
-    /// Start in the chunk, length, and place in the spool; the oldest first.
-    patches: Vec<(usize, usize, u64)>,
+    /// Blocks that have changed since, each run with its offset in the chunk, the oldest first.
+    patches: Vec<(usize, Spooled)>,
 }
 
 /// Backs up the sources in one freeze of `writers`, and returns a result for each. Blocks that
-/// change meanwhile need disk space in `scratch`.
+/// change meanwhile are kept in `scratch`, or in memory if that has no space or does not exist.
 ///
 /// # Errors
 /// The directories could not be captured. A target that fails affects only its own result.
@@ -146,9 +142,7 @@ impl<'a> Saver<'a> {
             lock,
             blobs: Blobs::new(repository, Index::load(repository)?),
             chunks: BTreeMap::new(),
-            spool: tempfile::tempfile_in(scratch)?,
-            spooled: 0,
-            scratch,
+            spool: Spool::new(scratch),
             used: BTreeSet::new(),
             intact: BTreeSet::new(),
         })
@@ -165,7 +159,7 @@ impl<'a> Saver<'a> {
         let known_damage = self.blobs.index.damaged.len();
         let root = self.put_files(tree, proceed);
         self.chunks.clear();
-        self.spooled = 0;
+        self.spool.clear();
         if self.blobs.index.damaged.len() > known_damage {
             return Ok(None);
         }
@@ -233,14 +227,7 @@ impl<'a> Saver<'a> {
             chunk.base = Some((self.blobs.put(Kind::Data, bytes)?, bytes.len()));
             return Ok(());
         }
-        if replication::free_bytes(self.scratch)? < bytes.len() as u64 {
-            return Err(io::Error::other(
-                "the node has no room for what changes during the backup",
-            ));
-        }
-        self.spool.write_all_at(bytes, self.spooled)?;
-        chunk.patches.push((start, bytes.len(), self.spooled));
-        self.spooled += bytes.len() as u64;
+        chunk.patches.push((start, self.spool.add(bytes)?));
         Ok(())
     }
 
@@ -254,8 +241,8 @@ impl<'a> Saver<'a> {
             None => Vec::new(),
         };
         bytes.resize(PIECE_BYTES as usize, 0);
-        for (start, length, place) in patches {
-            self.spool.read_exact_at(&mut bytes[start..start + length], place)?;
+        for (start, spooled) in patches {
+            self.spool.read(&spooled, &mut bytes[start..])?;
         }
         self.blobs.put(Kind::Data, &bytes[..length])
     }

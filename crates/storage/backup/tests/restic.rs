@@ -321,3 +321,13 @@ fn a_volume_is_told_from_an_earlier_one_of_its_name() {
         assert_eq!(is_new(2), is_after_empty_start);
     }
 }
+
+#[test]
+fn a_changing_directory_is_backed_up_without_any_scratch_space() {
+    let place = Place::new();
+    let mut writers =
+        Busy(&place, vec!["echo changed | dd of=data/big bs=1 seek=1048572 conv=notrunc"]);
+    let scratch = place.0.path().join("could not be created");
+    let saved = backup::save(&[place.source("data")], &scratch, &mut writers, &|| Ok(()));
+    place.check_restores(&saved.unwrap().remove(0).unwrap().snapshot);
+}

@@ -153,7 +153,11 @@ fn has_same_job(a: &types::Volume, b: &types::Volume) -> bool {
 
 impl Work {
     async fn perform(self: &Arc<Self>) -> io::Result<Results> {
-        self.blocking(|work| work.scratch.create()).await?;
+        let created = self.blocking(|work| work.scratch.create()).await;
+        // The other jobs have to work on a full disk.
+        if matches!(self.job.action, VolumeAction::Restore { .. } | VolumeAction::Verify) {
+            created?;
+        }
         match self.job.action.clone() {
             VolumeAction::Backup => self.back_up().await,
             VolumeAction::Prune => self.blocking(|work| Ok(work.each(Member::prune_again))).await,
