@@ -50,6 +50,11 @@ impl Repository {
         let lock = insist(LOCK_LIMIT, || proceed().and_then(|()| Lock::exclusive(self)))?;
         let step = || proceed().and_then(|()| lock.check());
         let roots = self.roots()?;
+        // Retention always keeps a backup, so the listing is wrong, and all data would look unused.
+        if roots.is_empty() {
+            let target = self.target.name();
+            return Err(bad(format!("{target} lists no snapshots: check the share or the bucket")));
+        }
         let mut index = Index::load(self)?;
         index.recover(self)?;
         let used = self.used_blobs(&index, roots, &step)?;

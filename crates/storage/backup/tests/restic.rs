@@ -331,3 +331,13 @@ fn a_changing_directory_is_backed_up_without_any_scratch_space() {
     let saved = backup::save(&[place.source("data")], &scratch, &mut writers, &|| Ok(()));
     place.check_restores(&saved.unwrap().remove(0).unwrap().snapshot);
 }
+
+#[test]
+fn a_repository_whose_snapshots_have_vanished_is_not_pruned() {
+    let place = Place::new();
+    let snapshot = place.save(&mut NoWriters);
+    place.sh("mv repo/snapshots away");
+    let error = place.forget_and_prune(&[]).unwrap_err().to_string();
+    assert!(error.contains("lists no snapshots"), "{error}");
+    place.check_restores(&snapshot);
+}
