@@ -226,8 +226,15 @@ impl Part {
 
     fn record(&mut self, sender: &Sender, writers: &VolumeWriters, round: Round) {
         let slot = &self.member.duty.slot;
-        let Round { pause, bytes, .. } = round;
-        tracing::debug!(volume = slot.name, pause_ms = pause.0, bytes, "round confirmed");
+        let Round { pause, freeze_time, listed, bytes, .. } = round;
+        tracing::debug!(
+            volume = slot.name,
+            pause_ms = pause.0,
+            freeze_ms = freeze_time.0,
+            listed,
+            bytes,
+            "round confirmed"
+        );
         let remark = remark(sender, writers, &round);
         let mut status = slot.status();
         let has_fault = sender.scanner.missed().is_some() || sender.scanner.damaged().is_some();

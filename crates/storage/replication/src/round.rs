@@ -23,6 +23,9 @@ pub struct Round {
     pub moment: Timestamp,
     /// The longest time that the writers stood still.
     pub pause: Millis,
+    /// The longest time that they took to stop, which is part of the pause. A process that is
+    /// waiting for the disk cannot be frozen.
+    pub freeze_time: Millis,
     /// Handed on.
     pub bytes: u64,
     /// Of files that had to be read as a whole during the pause.
@@ -110,9 +113,12 @@ impl Pass<'_, '_> {
         self.freeze(scanners, may_thaw)?;
         let avoidable = scanners.iter().filter(|scanner| scanner.can_list_ahead());
         let backlog: usize = avoidable.map(|scanner| scanner.listing.backlog()).sum();
-        if backlog > PAUSE_NAMES && may_thaw {
+        // Listing ahead leaves every inode that it found changed to be planned.
+        let unplanned: usize = scanners.iter().map(|scanner| scanner.unplanned()).sum();
+        if may_thaw && (backlog > PAUSE_NAMES || unplanned > PAUSE_OBJECTS) {
             self.thaw()?;
         }
+        let budget_end = now().0 + EARLY_PAUSE_BUDGET_MS;
         let mut is_whole = true;
         let mut due = Due::default();
         for (member, (scanner, root)) in scanners.iter_mut().zip(&roots).enumerate() {
@@ -126,7 +132,13 @@ impl Pass<'_, '_> {
             due = Due { once: due.once + own.once, always: due.always + own.always };
         }
         let before = std::mem::replace(&mut self.due, due);
-        let thaw_at = now().0.saturating_add(decide_patience_ms(before, due));
+        let mut thaw_at = now().0.saturating_add(decide_patience_ms(before, due));
+        // The estimates cannot foresee a cold cache or a busy disk. If reading turns out to be
+        // slow, it goes on while the writers run, and the next pass has little left to do.
+        let can_read_ahead = due.always == 0 && scanners.iter().all(|one| one.can_read_ahead());
+        if number < EARLY_PASSES && can_read_ahead {
+            thaw_at = thaw_at.min(budget_end);
+        }
         for (member, (scanner, root)) in scanners.iter_mut().zip(&roots).enumerate() {
             let read = scanner.read_due(root, &mut |id, offset, bytes| {
                 if now().0 >= thaw_at {
@@ -161,7 +173,8 @@ impl Pass<'_, '_> {
     /// Needed for reading ahead too: a write is reported before it is done, and a freeze waits for
     /// it to finish.
     fn freeze(&mut self, scanners: &mut [&mut Scanner], may_thaw: bool) -> Result<(), GroupError> {
-        self.frozen_since = Some(now());
+        let began = now();
+        self.frozen_since = Some(began);
         let mut first = Some(self.writers.freeze()?);
         let frozen_at = now();
         let moment = Timestamp(UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64));
@@ -185,8 +198,10 @@ impl Pass<'_, '_> {
         for (member, (scanner, changes)) in scanners.iter_mut().zip(all).enumerate() {
             scanner.note_changes(&changes);
             scanner.note_touched(self.writers, member);
-            self.rounds[member].frozen_at = frozen_at;
-            self.rounds[member].moment = moment;
+            let round = &mut self.rounds[member];
+            round.frozen_at = frozen_at;
+            round.moment = moment;
+            round.freeze_time = round.freeze_time.max(Millis(frozen_at.0 - began.0));
         }
         result
     }
@@ -246,6 +261,13 @@ pub(crate) const PAUSE_NAMES: usize = 2_048;
 
 /// More written files than this are looked up while the writers run.
 const PAUSE_WRITTEN_FILES: usize = 8_192;
+
+/// More changed objects than this are planned while the writers run. They take a few milliseconds.
+const PAUSE_OBJECTS: usize = 4_096;
+
+/// The first passes of a sync thaw the writers once they have listed and read for this long.
+const EARLY_PAUSE_BUDGET_MS: u64 = 30;
+const EARLY_PASSES: u32 = 2;
 
 const LISTINGS_AHEAD_MAX: u32 = 4;
 

@@ -158,7 +158,17 @@ impl Scanner {
 
     /// `true` if the listing can be kept up to date while the writers run.
     pub(crate) fn can_list_ahead(&self) -> bool {
-        self.has_names && self.is_tracked && self.audit.missed.is_none()
+        self.has_names && self.can_read_ahead()
+    }
+
+    /// `true` if a later pass has to read only what is written after this one.
+    pub(crate) fn can_read_ahead(&self) -> bool {
+        self.is_tracked && self.audit.missed.is_none()
+    }
+
+    /// The number of objects that [`Self::plan`] has to look at, even if no more are listed.
+    pub(crate) fn unplanned(&self) -> usize {
+        self.listing.changed.len() + self.due.len()
     }
 
     /// Marks what has to be listed again. Returns `false` if the writers never report names.

@@ -1,5 +1,7 @@
 //! A listing that follows reported changes equals one that is read from scratch.
 
+use std::time::Duration;
+
 use prost::Message;
 use safefs::Root;
 
@@ -12,12 +14,15 @@ use crate::walk::Listing;
 struct Reporter {
     inodes: BTreeSet<u64>,
     names: BTreeSet<(u64, Vec<u8>)>,
-    has_frozen: bool,
+    freezes: u32,
+    /// The time that each step of the work takes.
+    delay: Duration,
 }
 
 impl Writers for Reporter {
     fn freeze(&mut self) -> io::Result<Changes> {
-        let ranges = std::mem::replace(&mut self.has_frozen, true).then(BTreeMap::new);
+        let ranges = (self.freezes > 0).then(BTreeMap::new);
+        self.freezes += 1;
         Ok(Changes { ranges, is_tracked: true, ..Changes::default() })
     }
 
@@ -27,6 +32,7 @@ impl Writers for Reporter {
     }
 
     fn proceed(&mut self) -> io::Result<()> {
+        std::thread::sleep(self.delay);
         Ok(())
     }
 
@@ -119,6 +125,35 @@ fn a_large_directory_is_not_listed_in_the_pause_and_not_sent_again() {
 }
 
 #[test]
+fn many_changes_that_were_listed_ahead_are_not_planned_in_the_pause() {
+    let pair = Pair::new(true);
+    let paths: Vec<_> = (0..5_000).map(|name| pair.home.join(format!("dir/{name}"))).collect();
+    paths.iter().for_each(|path| drop(File::create(path).unwrap()));
+    let mut scanner = Scanner::new(pair.home.clone());
+    let mut reporter = Reporter::default();
+    scanner.round(&mut reporter, &mut |_, _, _| Ok(())).unwrap();
+    for (count, freezes) in [(10, 1), (4_990, 2)] {
+        let before = reporter.freezes;
+        let left = paths.iter().filter(|path| path.exists());
+        left.take(count).for_each(|path| reporter.change(6, path, path).unwrap());
+        scanner.round(&mut reporter, &mut |_, _, _| Ok(())).unwrap();
+        assert_eq!(reporter.freezes - before, freezes);
+    }
+    assert_eq!(scanner.tree(), &listed(&pair.home));
+}
+
+#[test]
+fn slow_reads_go_on_while_the_writers_run() {
+    let pair = Pair::new(true);
+    (0..100).for_each(|name| fs::write(pair.home.join(format!("dir/{name}")), "x").unwrap());
+    let mut reporter = Reporter { delay: Duration::from_millis(10), ..Reporter::default() };
+    let round =
+        Scanner::new(pair.home.clone()).round(&mut reporter, &mut |_, _, _| Ok(())).unwrap();
+    assert_eq!(round.bytes, 100);
+    assert!(reporter.freezes > 1, "all files were read in one pause of {:?}", round.pause);
+}
+
+#[test]
 fn holes_are_not_read() {
     let pair = Pair::new(false);
     let file = File::create(pair.home.join("sparse")).unwrap();
@@ -143,7 +178,7 @@ fn a_block_that_changes_without_a_write_does_not_replace_the_standbys() {
     let mut pair = Pair::new(true);
     pair.change((1, 0, 0, 50_000)).unwrap();
     // Change times count only once they are two seconds old.
-    std::thread::sleep(std::time::Duration::from_millis(2_050));
+    std::thread::sleep(Duration::from_millis(2_050));
     pair.round(Fault::None).unwrap();
     // A test cannot change a block and keep the change time, so the hash changes instead.
     pair.sender.scanner.objects.values_mut().for_each(|object| object.hashes[2] ^= 1);
