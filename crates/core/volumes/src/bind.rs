@@ -1,7 +1,8 @@
-//! Records for the volumes that services mount, and their first homes.
+//! Creates records for the volumes that services mount, and keeps their labels and services up to
+//! date.
 //!
-//! Owns: which services follow a volume, its labels, and finding data that is there already.
-//! Does not know: moves. Invariant: a record never takes a running task away from its data.
+//! A new record looks for existing data of that name and makes its node the primary. A record never
+//! takes a running task away from its data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ use crate::Input;
 /// A service that mounts a name, with the mount's labels.
 type User<'a> = (&'a Service, &'a Labels);
 
-/// All records, brought up to date with services and reports.
+/// Returns all records, brought up to date with the services and the nodes' reports.
 pub(crate) fn records(input: Input<'_>) -> Vec<Volume> {
     let mut ids = IdSource::new(u128::from(input.now.0) << 64 | u128::from(input.view.index()));
     let record = |(name, users): (String, Vec<User<'_>>)| {
@@ -74,7 +75,7 @@ fn users<'a>(input: Input<'a>) -> BTreeMap<String, Vec<User<'a>>> {
     users
 }
 
-/// Slots that have a task, or the first one of a service that is stopped.
+/// The slots that have a task, or the first slot if the service is stopped.
 pub(crate) fn slots(view: &Snapshot, service: &Service) -> BTreeSet<Slot> {
     let wanted =
         view.tasks_of_service(service.id).filter(|task| task.desired <= TaskState::Running);
@@ -93,7 +94,8 @@ fn tasks<'a>(
     placed.map(|task| &**task)
 }
 
-/// The node of the service's one task; `None` also while several replicas become one.
+/// The node that the service's tasks with this volume run on. `None` if there is none, or if there
+/// are several, as during a scale-down.
 fn running_on(view: &Snapshot, service: &Service, name: &str) -> Option<NodeId> {
     let mut nodes =
         tasks(view, service, name).filter(|task| task.is_active()).filter_map(|task| task.node);
@@ -110,7 +112,8 @@ fn allows(view: &Snapshot, service: &Service, node: NodeId) -> bool {
         .is_some_and(|(revision, node)| revision.allows(node))
 }
 
-/// `true` if a record that nobody follows gives way to another node's data of that name.
+/// `true` if a record that no service follows should give way to another node's data of the same
+/// name.
 fn begins_anew(input: Input<'_>, volume: &Volume, users: &[User<'_>]) -> bool {
     let (view, name) = (input.view, &volume.name);
     let is_idle = volume.services.is_empty() && volume.holder.is_none() && volume.job.is_none();
@@ -229,7 +232,7 @@ fn bind(input: Input<'_>, volume: &mut Volume, users: &[User<'_>]) {
     let (view, name) = (input.view, volume.name.clone());
     let local = input.local(&name, volume.home);
     let is_shared = local.is_some_and(|local| local.is_external);
-    // Mounts that say anything say it all: the volume keeps the labels of its first mount for ever.
+    // Labels on mounts replace all of the volume's own, which are those of its first mount forever.
     let read = |labels: &Labels| -> Labels {
         labels.clone().into_iter().filter(|(label, _)| VolumePolicy::reads(label)).collect()
     };

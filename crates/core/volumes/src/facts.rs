@@ -1,7 +1,8 @@
-//! The leader's memory of what nodes have said about volumes.
+//! The leader's in-memory knowledge of volumes: each node's last report, and when each node was
+//! last heard.
 //!
-//! Owns: reports, their ages, and how long a node has been silent. Does not know: sessions.
-//! Invariant: every age is a sum of durations; no two hosts' clocks are compared.
+//! Every age is a sum of durations that were each measured on one host, so the clocks of two hosts
+//! are never compared.
 
 use std::collections::BTreeMap;
 
@@ -14,16 +15,16 @@ use types::{
 
 use crate::Input;
 
-/// A leader prolongs leases for at most this long after a quorum has confirmed it.
+/// A leader renews leases for at most this long after a quorum has confirmed its leadership.
 pub const CONFIRMATION_MAX: Millis = Millis::from_secs(2);
-/// A new leader waits so long for the nodes' reports before it takes a volume for new.
+/// A new leader waits this long for the nodes' reports before it assumes that a volume is new.
 const GATHERING: Millis = Millis::from_secs(5);
 
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
-    /// Without a break: a leader that was held up counts anew.
+    /// The start of this leader's uninterrupted term. It is reset if the leader stalls.
     pub leads_since: Millis,
-    /// The last message of each node.
+    /// When each node last sent a message.
     pub heard: BTreeMap<NodeId, Millis>,
     pub reports: BTreeMap<NodeId, NodeReport>,
 }
@@ -34,7 +35,7 @@ pub struct NodeReport {
     /// Versions of the records that the node acts on.
     pub seen: BTreeMap<VolumeId, u64>,
     pub at: Millis,
-    /// It came in the node's present session.
+    /// The report came in the node's current session.
     pub is_current: bool,
 }
 
@@ -47,8 +48,10 @@ impl<'a> Input<'a> {
         self.since(self.facts.heard.get(&node).copied().unwrap_or(self.facts.leads_since))
     }
 
-    /// `true` if every lease has run out that this leader, or one before it, gave the node.
+    /// `true` if all leases that this leader or an earlier one gave the node have expired.
     pub(crate) fn is_fenced(self, node: NodeId) -> bool {
+        // A deposed leader may have kept renewing leases until its last confirmation ran out. The
+        // factor allows for a clock that runs 5 % slower than ours.
         self.silence(node) >= WORD
             && self.since(self.facts.leads_since).0 >= WORD.0 + CONFIRMATION_MAX.0 * 21 / 20
     }
@@ -57,7 +60,7 @@ impl<'a> Input<'a> {
         self.view.node(node).is_none_or(|node| node.is_lost())
     }
 
-    /// `true` if the node has reported, and is heard just now.
+    /// `true` if the node has reported, and was heard a moment ago.
     pub(crate) fn answers(self, node: NodeId) -> bool {
         self.report(node).is_some() && self.silence(node) < SUSPICION_PERIOD
     }
@@ -90,7 +93,7 @@ impl<'a> Input<'a> {
         current.filter_map(|(node, report)| Some((*node, report.volumes.replica(volume.id)?)))
     }
 
-    /// The state of the node's part, if that is of the record's generation.
+    /// The state of the node's data, if that data is of the record's generation.
     pub(crate) fn state(self, volume: &Volume, node: Option<NodeId>) -> Option<ReplicaState> {
         self.replica(volume, node)
             .filter(|replica| replica.generation == volume.generation)
@@ -120,7 +123,7 @@ impl<'a> Input<'a> {
         self.replicas(volume).find(|(_, one)| is_newer(one)).map(|(node, _)| node)
     }
 
-    /// `true` if the home acts on this very record.
+    /// `true` if the primary is acting on exactly this version of the record.
     pub(crate) fn is_known_to_home(self, volume: &Volume) -> bool {
         let seen = self.home_report(volume).and_then(|report| report.seen.get(&volume.id));
         seen == Some(&volume.version) && crate::is_stored(self.view, volume)
@@ -135,12 +138,12 @@ impl<'a> Input<'a> {
         Some(format!("{}: {problem}", self.view.node_name(node?)))
     }
 
-    /// A duration of the node's report, as it is by now.
+    /// Adds the age of the node's report to a duration in that report.
     pub(crate) fn aged(self, node: NodeId, said: Option<Millis>) -> Option<Millis> {
         Some(Millis(said?.0.saturating_add(self.since(self.report(node)?.at).0)))
     }
 
-    /// Age of the holder's copy: by its own report, or else by the home's.
+    /// The age of the standby's copy by its own report, or else by the primary's.
     #[must_use]
     pub fn copy_age(self, volume: &Volume) -> Option<Millis> {
         let mut nodes = [volume.holder, volume.home].into_iter().filter(|_| volume.holder_is_whole);

@@ -1,8 +1,8 @@
-//! A home or its disk is lost: its volumes open on the node that has their copies, or wait.
+//! Promotes the standby when a primary or its disk is lost.
 //!
-//! Owns: the conditions of that, and the bound of the loss. Does not know: the holder's word.
-//! Invariant: no generation begins while a task can run on a lease of a manager, and none loses
-//! more than its label allows unless a user has accepted it.
+//! A volume is *stranded* while its primary is down or its data is missing. It fails over only once
+//! no task can still be running on a lease from a manager. Unless a user accepts the loss, the copy
+//! must also be intact and within `shoal.max-loss`.
 
 use base::Millis;
 use types::limits::{BEAT_PERIOD_MAX, SUSPICION_PERIOD};
@@ -40,6 +40,7 @@ pub(crate) fn decide_missing(input: Input<'_>, group: &mut Group) {
             volume.target = None;
         }
     }
+    // Once a user has given up on the primary, data that comes back must not cancel the failover.
     if group.volumes.iter().all(|volume| !volume.accepts_loss) {
         let is_back = |one: &&mut Volume| one.phase == VolumePhase::Missing && input.is_open(one);
         group.volumes.iter_mut().filter(is_back).for_each(|one| one.phase = VolumePhase::Open);
@@ -70,7 +71,7 @@ pub(crate) fn can_take_over(input: Input<'_>, volume: &Volume) -> bool {
     is_fenced(input, volume) && !may_live_on_word(input, volume)
 }
 
-/// Of a stranded volume: `true` if no task runs on its home, and none can start there.
+/// For a stranded volume: `true` if no task is running on its primary, and none can start there.
 fn is_fenced(input: Input<'_>, volume: &Volume) -> bool {
     match is_home_lost(input, volume) {
         true => volume.home.is_some_and(|home| input.is_fenced(home)),
@@ -79,8 +80,8 @@ fn is_fenced(input: Input<'_>, volume: &Volume) -> bool {
     }
 }
 
-/// `true` until the holder reports that its word has run out. The copy would not open sooner, and
-/// a home that is heard again before that loses nothing.
+/// `true` until the standby reports that its lease promise has expired. The standby would not
+/// promote its copy any sooner, and a primary that comes back before then loses nothing.
 fn may_live_on_word(input: Input<'_>, volume: &Volume) -> bool {
     let silence = input.replica(volume, volume.holder).and_then(|copy| copy.home_silence);
     volume.phase != VolumePhase::Missing && silence.is_some_and(|silence| silence < WORD)
@@ -92,6 +93,8 @@ pub(crate) fn decide(input: Input<'_>, group: &mut Group) {
     if stranded().next().is_none() || !stranded().all(|volume| is_fenced(input, volume)) {
         return;
     }
+    // Accepting a loss skips the checks of the copy, but never the fencing above. The standby also
+    // waits for its own lease promise to expire before it promotes the copy.
     let is_accepted = stranded().any(|volume| volume.accepts_loss);
     let is_needless = stranded().all(|volume| volume.services.is_empty())
         || !stranded().all(|volume| can_take_over(input, volume));
@@ -111,6 +114,7 @@ pub(crate) fn decide(input: Input<'_>, group: &mut Group) {
             continue;
         };
         let loss = loss(input, volume, node, copy);
+        // After a cluster restore, the copy may be of a later generation than the record.
         volume.generation = volume.generation.max(copy.generation);
         moves::arrive(input, volume, node, ArrivalKind::Failover);
         if let Some(arrival) = &mut volume.arrival {
@@ -125,7 +129,7 @@ pub(crate) fn decide(input: Input<'_>, group: &mut Group) {
     }
 }
 
-/// The node for volumes without a copy, once a loss is accepted.
+/// The node for volumes that have no copy, once a user has accepted the loss.
 pub(crate) fn refuge(input: Input<'_>, group: &Group) -> Result<NodeId, &'static str> {
     let present = |volume: &Volume| match is_stranded(input, volume) {
         // The old home of a move that never opened still has the data, and opens it again.
@@ -149,7 +153,7 @@ pub(crate) fn refuge(input: Input<'_>, group: &Group) -> Result<NodeId, &'static
     group.volumes.iter().find_map(present).or_else(any).ok_or("no other node can take its tasks")
 }
 
-/// The newest whole copy, also on a node that is the holder no more.
+/// The newest complete copy, even if its node is no longer the standby.
 pub(crate) fn best_copy<'a>(
     input: Input<'a>,
     volume: &Volume,
@@ -191,7 +195,7 @@ fn loss(input: Input<'_>, volume: &Volume, holder: NodeId, copy: &ReplicaReport)
     Some(if has_stopped { outage.loss().min(by_age) } else { outage.loss() })
 }
 
-/// In words: why the group does not fail over unasked.
+/// Explains why the group does not fail over automatically.
 pub(crate) fn obstacle(input: Input<'_>, group: &Group) -> Option<String> {
     let mut stranded = group.volumes.iter().filter(|volume| is_stranded(input, volume));
     let of_member = stranded.find_map(|volume| {

@@ -1,7 +1,8 @@
-//! Volumes that tasks tie to each other, and the nodes that could have them.
+//! Finds consistency groups, which are volumes that share a task, and ranks the nodes that could
+//! take a group.
 //!
-//! Owns: finding such groups, and the order of their candidates. Does not know: phases.
-//! Invariant: a candidate could run every task of the group.
+//! A candidate must be able to run every task of the group, which the scheduler's own filters
+//! decide.
 
 use std::collections::BTreeMap;
 
@@ -61,7 +62,7 @@ fn gather(view: &Snapshot, first: Volume, mut take: impl FnMut(&str) -> Option<V
     Group { volumes }
 }
 
-/// Tasks that have the volume or are to have it, and have not ended.
+/// The unfinished tasks that mount the volume or are going to.
 pub(crate) fn tasks<'a>(view: &'a Snapshot, volume: &'a Volume) -> impl Iterator<Item = &'a Task> {
     let all = volume.services.iter().flat_map(|id| view.tasks_of_service(*id)).map(|task| &**task);
     all.filter(|task| !task.status.state.is_terminal() && view.mounts_volume(task, &volume.name))
@@ -90,7 +91,7 @@ impl Group {
     }
 
     /// # Errors
-    /// In words: why the node cannot take the group.
+    /// The reason why the node cannot take the group.
     pub(crate) fn check_node(&self, input: Input<'_>, node: &Node) -> Result<(), &'static str> {
         self.check_storage(input, node)?;
         match self.volumes.iter().all(|volume| volume.home == Some(node.id)) {
@@ -154,7 +155,7 @@ impl Group {
         Ok(())
     }
 
-    /// Nodes that could take the group and run its tasks, apart from `home`.
+    /// The nodes other than the primary that could take the group and run its tasks.
     pub(crate) fn candidates<'a>(
         &self,
         input: Input<'a>,
@@ -166,7 +167,7 @@ impl Group {
         nodes
     }
 
-    /// Nodes that could keep the group's data, apart from `home`.
+    /// The nodes other than the primary that could store the group's data.
     fn stores<'a>(&self, input: Input<'a>, memory: &Memory, home: NodeId) -> Vec<&'a Node> {
         let is_shunned = |node: &Node| {
             self.volumes.iter().any(|volume| memory.shunned.contains_key(&(volume.id, node.id)))

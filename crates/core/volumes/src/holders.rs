@@ -1,7 +1,7 @@
-//! The node that holds a volume's copy.
+//! Chooses and replaces a volume's standby, and records when its copy is complete.
 //!
-//! Owns: choosing and replacing it, and when its copy counts. Does not know: moves.
-//! Invariant: a copy counts only once the home knows its holder, and so runs on a lease.
+//! A copy counts only after the primary has seen the record that names the standby. From then on
+//! the primary's tasks run on a lease, which is what makes a failover safe.
 
 use base::Millis;
 use types::{LossGuard, Node, NodeId, ReplicaState, Volume, VolumePhase};
@@ -22,7 +22,7 @@ pub(crate) fn decide(input: Input<'_>, memory: &mut Memory, group: &mut Group) {
         // Promoting a copy from before a restore would undo that restore.
         group.volumes[at].holder_is_whole &= group.volumes[at].phase != VolumePhase::Replacing;
         let volume = &group.volumes[at];
-        // Without its home a copy cannot be made again.
+        // Without a working primary, a new standby could not get a copy.
         let Some(home) = volume.home.filter(|home| input.answers(*home) && input.is_open(volume))
         else {
             continue;

@@ -1,9 +1,8 @@
-//! Where volumes and their copies are.
+//! Decides where each volume and its standby are, and when to move, fail over or back up.
 //!
-//! Owns: home, holder and generation of each volume; moves, failover, and the times of backups.
-//! Does not know: files, rounds, or tasks beyond where they are.
-//! Invariant: volumes that share a task change their home together, in one atom.
-//! Ask again: when a report or the state changes, and twice a second while there are volumes.
+//! The leader calls [`decide`] whenever a node's report or the cluster's state changes, and twice a
+//! second while there are volumes. It returns changes to the volumes' records, which the nodes then
+//! act on. Volumes that share a task change their primary together, in one atomic change.
 
 mod bind;
 mod facts;
@@ -33,14 +32,14 @@ pub struct Input<'a> {
     pub view: &'a Snapshot,
     pub facts: &'a Facts,
     pub now: Timestamp,
-    /// By the clock of `facts`.
+    /// The current time by the same clock as the times in `facts`.
     pub monotonic: Millis,
 }
 
-/// Timers of one leader; the next one begins them anew.
+/// Timers that only the current leader has. The next leader starts them again.
 #[derive(Debug, Default)]
 pub struct Memory {
-    /// Nodes that have failed to take a volume, and until when they are not chosen again.
+    /// Nodes that have failed to take a volume, and the time until which they are not chosen again.
     shunned: BTreeMap<(VolumeId, NodeId), Millis>,
     timers: timers::Timers,
 }
@@ -56,7 +55,7 @@ pub fn decide(input: Input<'_>, memory: &mut Memory) -> Vec<ChangeSet> {
     let mut atoms = Vec::new();
     let mut balancing = Vec::new();
     for mut group in group::groups(input.view, bind::records(input)) {
-        // A step is decided on stored records: nodes answer to their versions.
+        // Steps are decided only on stored records, because nodes report by record version.
         if group.volumes.iter().all(|volume| is_stored(input.view, volume))
             && !input.view.is_settling(input.now)
         {
@@ -96,13 +95,13 @@ fn change(input: Input<'_>, volume: Volume) -> Option<Change> {
     is_over.then_some(Change::RemoveVolume { name: volume.name, version: volume.version })
 }
 
-/// `true` if the node is to be given the volume's record, and so acts on it.
+/// `true` if the node should be sent the volume's record, and so act on it.
 #[must_use]
 pub fn concerns(input: Input<'_>, volume: &Volume, node: NodeId) -> bool {
     let has_job = volume.job.as_ref().is_some_and(|job| job.node == node);
     let has_role = volume.home == Some(node) || volume.holder == Some(node) || has_job;
     match input.replica(volume, Some(node)) {
-        // The record of a restored file may name a home that the data has left.
+        // A record from a cluster backup may name a primary that the data has since left.
         None => {
             has_role
                 && (input.view.awaited().is_empty()

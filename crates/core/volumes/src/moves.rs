@@ -1,8 +1,9 @@
-//! Planned moves: copy, stop, copy the rest, open.
+//! Moves a group of volumes to another node: sync while the tasks run, stop them, sync the rest,
+//! and promote the copy.
 //!
-//! Owns: why a group moves, and the order of the steps. Does not know: how tasks are stopped.
-//! Invariant: the home changes only after it has sealed every volume; until then a move can be
-//! given up, and the tasks start where they were.
+//! The primary changes only after it has sealed every volume of the group. Until then the move can
+//! be aborted, and the tasks start again where they were. If the new primary cannot open the
+//! volumes, they go back to the old one.
 
 use base::Millis;
 use types::{
@@ -15,16 +16,16 @@ use crate::holders::set_holder;
 use crate::timers::Wait;
 use crate::{Input, Memory};
 
-/// Tasks stand still meanwhile, and the last round is a small one.
+/// The tasks are down during this time, and the last sync is small.
 const SEALING_MAX: Millis = Millis::from_secs(120);
-/// Until a move that has failed is tried again unasked.
+/// The delay before a failed move is retried automatically.
 const RETRY: Millis = Millis::from_secs(30);
-/// The same for a move that stopped the tasks in vain.
+/// The same for a move that stopped the tasks and then had to go back.
 const RETRY_AFTER_RETURN: Millis = Millis::from_secs(600);
 /// A task that has no room waits this long for it before its volume moves.
 const PENDING_MAX: Millis = Millis::from_secs(10);
 
-/// `balancing`: services of which a volume has begun to move in this turn.
+/// `balancing` lists the services that have already started to move a volume in this turn.
 pub(crate) fn decide(
     input: Input<'_>,
     memory: &mut Memory,
@@ -155,7 +156,7 @@ fn step(input: Input<'_>, group: &mut Group, target: NodeId) {
     }
 }
 
-/// Begins the next generation on another node.
+/// Starts the next generation on another node.
 pub(crate) fn arrive(input: Input<'_>, volume: &mut Volume, node: NodeId, kind: ArrivalKind) {
     let from = volume.home.replace(node);
     volume.arrival = from.map(|from| VolumeArrival::new(from, input.now, kind));
@@ -197,7 +198,7 @@ fn give_up(input: Input<'_>, memory: &mut Memory, group: &mut Group, target: Nod
     }
 }
 
-/// `true` if the group's tasks cannot stay on, or start on, this home.
+/// `true` if the group's tasks cannot stay or start on this primary.
 pub(crate) fn must_leave(input: Input<'_>, group: &Group, home: NodeId) -> bool {
     let waits = || {
         group
@@ -224,7 +225,7 @@ pub(crate) fn must_leave(input: Input<'_>, group: &Group, home: NodeId) -> bool 
         })
 }
 
-/// The target of a move that nobody has asked for by name.
+/// The target of a move that no user has requested: for a drain, a constraint or rebalancing.
 fn own_target(
     input: Input<'_>,
     memory: &Memory,

@@ -1,7 +1,7 @@
-//! The words for a volume: how old its copy is, what was lost, and why something waits.
+//! The status lines of `volume ls --cluster` and `explain`, and the checks before `volume move` and
+//! `volume start`.
 //!
-//! Owns: those sentences, and the refusals of commands. Does not know: who shows them.
-//! Invariant: a reason comes from the very function that the decision uses.
+//! Each reason comes from the same function that makes the decision, so the two cannot disagree.
 
 use base::Millis;
 use types::volume_policy::WORD;
@@ -21,10 +21,10 @@ fn name(input: Input<'_>, node: Option<NodeId>) -> String {
     node.map_or_else(|| "no node yet".to_owned(), |node| input.view.node_name(node))
 }
 
-/// Checks a move before it is asked for.
+/// Checks a move before it is requested.
 ///
 /// # Errors
-/// In words: why the node cannot take the volume.
+/// The reason why the node cannot take the volume.
 pub fn check_target(input: Input<'_>, volume: &Volume, node: &Node) -> Result<(), &'static str> {
     volume
         .home
@@ -36,10 +36,10 @@ pub fn check_target(input: Input<'_>, volume: &Volume, node: &Node) -> Result<()
     Group::of(input.view, volume).check_node(input, node)
 }
 
-/// Checks a start without the home, and returns what keeps it from happening unasked.
+/// Checks a start without the primary, and returns what prevents an automatic failover.
 ///
 /// # Errors
-/// In words: why accepting a loss would not help.
+/// The reason why accepting a loss would not help.
 pub fn check_start(input: Input<'_>, volume: &Volume) -> Result<Option<String>, &'static str> {
     if failover::is_impaired(input, volume) {
         return Ok(Some(format!("{} is up, and has the newest data", name(input, volume.home))));
@@ -70,7 +70,7 @@ pub fn start_warnings(input: Input<'_>, volume: &Volume) -> Vec<String> {
     Group::of(input.view, volume).volumes.iter().filter_map(warning).collect()
 }
 
-/// Everything about the volume that is under way or wrong; empty if all is well.
+/// Everything about the volume that is in progress or wrong. It is empty if all is well.
 #[must_use]
 pub fn status(input: Input<'_>, volume: &Volume) -> Vec<String> {
     let (group, home) = (Group::of(input.view, volume), name(input, volume.home));
@@ -150,7 +150,7 @@ fn of_copy(input: Input<'_>, volume: &Volume, group: &Group) -> Option<String> {
     let policy = Some(volume.policy())
         .filter(|policy| policy.is_copied && volume.phase == VolumePhase::Open)?;
     let holder = name(input, volume.holder);
-    // A round takes time, too.
+    // Allow for the time that the sync itself takes.
     let late = input
         .copy_age(volume)
         .filter(|age| age.0 > policy.round_period().0 + policy.max_loss.0 / 3);

@@ -81,7 +81,7 @@ impl<'a> Blobs<'a> {
         if count >= INDEX_BLOBS { self.write_index() } else { Ok(()) }
     }
 
-    /// Brings all that was added into the repository.
+    /// Uploads everything that has been added.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         self.close_pack(Kind::Data)?;
         self.close_pack(Kind::Tree)?;
@@ -114,8 +114,9 @@ impl<'a> Blobs<'a> {
     }
 }
 
-/// Restic's size.
+/// The pack size that restic uses.
 const PACK_BYTES: usize = 16 * 1024 * 1024;
 
-/// A backup that breaks off has to send at most so many again.
+/// An index file is written after this many blobs, which limits what an interrupted backup has to
+/// upload again.
 const INDEX_BLOBS: usize = 4_096;

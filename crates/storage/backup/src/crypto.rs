@@ -1,7 +1,7 @@
-//! Keys and IDs of a repository.
+//! Restic's encryption, key files and IDs.
 //!
-//! Owns: `IV || AES-256-CTR || Poly1305-AES`, and the key files. Does not know: what is sealed.
-//! Invariant: nothing is decrypted before its MAC is checked.
+//! Encrypted data has the form `IV || AES-256-CTR || Poly1305-AES`. Nothing is decrypted before its
+//! MAC has been checked.
 
 use std::{fmt, io};
 
@@ -16,7 +16,7 @@ use subtle::ConstantTimeEq;
 
 use crate::bad;
 
-/// SHA-256: of a blob's plain bytes, or of a file as it is stored.
+/// The SHA-256 of a blob's plaintext, or of a file as it is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub(crate) struct Id(pub(crate) [u8; 32]);
@@ -51,19 +51,19 @@ impl TryFrom<String> for Id {
     }
 }
 
-/// 32 bytes for AES-256, then `k` and `r` of the MAC.
+/// 32 bytes for AES-256, followed by the MAC's `k` and `r`.
 pub(crate) struct Key([u8; 64]);
 
 impl Key {
-    /// The master key of a new repository. It follows from the password, which is random, so that
-    /// two nodes that begin a repository at the same time begin the same.
+    /// Derives the master key of a new repository from the cluster's random password, so that two
+    /// nodes that create a repository at the same time choose the same key.
     pub(crate) fn derive(password: &str, place: &str) -> Self {
         let (mut key, secret) = ([0; 64], hmac::Key::new(hmac::HMAC_SHA512, password.as_bytes()));
         key.copy_from_slice(hmac::sign(&secret, place.as_bytes()).as_ref());
         Self(key)
     }
 
-    /// A key file with this key.
+    /// Encrypts this key with the password.
     pub(crate) fn wrap(&self, password: &str) -> io::Result<Vec<u8>> {
         let [encrypt, k, r] = [0..32, 32..48, 48..64].map(|part| STANDARD.encode(&self.0[part]));
         let master = json!({ "mac": { "k": k, "r": r }, "encrypt": encrypt }).to_string();
@@ -76,7 +76,7 @@ impl Key {
         Ok(file.to_string().into_bytes())
     }
 
-    /// The key in a key file.
+    /// Decrypts the key in a key file.
     pub(crate) fn unwrap(file: &[u8], password: &str) -> io::Result<Self> {
         let file: Value = serde_json::from_slice(file)?;
         let master = Self::of_user(&file, password)?.open(&decoded(&file["data"]))?;

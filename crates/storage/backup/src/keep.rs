@@ -1,8 +1,7 @@
-//! The choice of backups to keep.
+//! Applies a retention policy such as `7d 4w 12m`, in UTC.
 //!
-//! Owns: the meaning of `7d 4w 12m`, in UTC. Does not know: repositories, or the present time.
-//! Invariant: the last backup stays, and so do all of the 24 hours before it: a backup of data that
-//! was just damaged must not push out the good one of the same day.
+//! The last backup always stays, and so do all backups of the 24 hours before it. Otherwise a
+//! backup of data that was just damaged could push out the good backup of the same day.
 
 use std::collections::BTreeSet;
 
@@ -11,8 +10,8 @@ use types::volume_policy::BackupKeep;
 
 use crate::Snapshot;
 
-/// Indexes of those to keep, of times in milliseconds with the oldest first. Only hours, days and
-/// so on that have a backup count.
+/// Returns the indexes of the backups to keep, given their times in milliseconds with the oldest
+/// first. Only hours, days and other periods that have a backup count towards the policy.
 #[must_use]
 pub fn decide_kept(times: &[u64], keep: BackupKeep) -> BTreeSet<usize> {
     let recent = times.last().map_or(0, |last| last.saturating_sub(DAY));

@@ -36,7 +36,7 @@ pub use crate::save::{Saved, Source, save};
 pub use crate::snapshot::{Snapshot, Snapshots};
 pub use crate::target::{Listed, Target};
 
-/// Called between the steps of long work, also from other threads. An error ends the work.
+/// Called between the steps of long work, also from other threads. An error cancels the work.
 pub type Proceed<'a> = &'a (dyn Fn() -> io::Result<()> + Sync);
 
 /// A time that is further ahead than this comes from a clock that was wrong.

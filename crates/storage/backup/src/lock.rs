@@ -164,11 +164,11 @@ fn remove(repository: &Repository, id: Id) {
 
 const LOCKS: &str = "locks";
 
-/// Restic's times.
+/// This and the renewal period are the same as in restic.
 const STALE: SignedDuration = SignedDuration::from_mins(30);
 const RENEWAL: SignedDuration = SignedDuration::from_mins(5);
 
 const LOOK_PERIOD: Duration = Duration::from_secs(30);
 
-/// For a lock that was written at the same time to show.
+/// Long enough for a lock that was written at the same time to become visible.
 const SETTLE: Duration = Duration::from_millis(100);

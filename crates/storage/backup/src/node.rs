@@ -1,7 +1,7 @@
-//! Entries of directories, in restic's JSON.
+//! Converts directory entries to and from restic's JSON tree nodes.
 //!
-//! Owns: Go's bits of modes and its quoting of names. Does not know: where blobs are.
-//! Invariant: a name of any bytes comes back as it was.
+//! Restic uses Go's file mode bits, and quotes names as Go string literals. Any sequence of bytes
+//! in a name survives the round trip.
 
 use std::io;
 
@@ -54,7 +54,7 @@ struct Directory {
     nodes: Option<Vec<Node>>,
 }
 
-/// The blob of a directory whose nodes are in the order of their names.
+/// Encodes a tree blob. The nodes must be sorted by name.
 pub(crate) fn write_directory(nodes: Vec<Node>) -> io::Result<Vec<u8>> {
     let mut bytes = serde_json::to_vec(&Directory { nodes: Some(nodes) })?;
     bytes.push(b'\n');
@@ -65,13 +65,13 @@ pub(crate) fn parse_directory(bytes: &[u8]) -> io::Result<Vec<Node>> {
     Ok(serde_json::from_slice::<Directory>(bytes)?.nodes.unwrap_or_default())
 }
 
-/// Reads the blob of a directory as a restore does.
+/// Parses a tree blob as a restore would.
 pub fn check_directory(bytes: &[u8]) -> io::Result<()> {
     parse_directory(bytes)?.iter().try_for_each(|node| node.entry().map(drop))
 }
 
 impl Node {
-    /// Without content.
+    /// The caller fills in the content.
     pub(crate) fn of(entry: &Entry, name: &[u8]) -> Self {
         let own = KINDS.into_iter().find(|kind| kind.1 == entry.mode & libc::S_IFMT);
         let (kind, _, bits) = own.unwrap_or_default();
@@ -105,7 +105,7 @@ impl Node {
         }
     }
 
-    /// Without a parent.
+    /// The caller fills in the parent.
     pub(crate) fn entry(&self) -> io::Result<Entry> {
         let wrong = |field: &str| bad(format!("the {field} of {:?} cannot be read", self.name));
         let kind = KINDS.iter().find(|kind| kind.0 == self.kind).ok_or_else(|| wrong("type"))?;
@@ -139,7 +139,7 @@ impl Node {
     }
 }
 
-/// The inside of a string literal of Go.
+/// Escapes a name as in a Go string literal, without the surrounding quotes.
 fn quote(name: &[u8]) -> String {
     let mut text = String::new();
     for chunk in name.utf8_chunks() {
@@ -167,7 +167,7 @@ fn unquote(mut text: &str) -> Option<Vec<u8>> {
     Some(name)
 }
 
-/// Restic's word, the kernel's bits, and Go's.
+/// Each file type's name in restic, its mode bits in Linux, and its mode bits in Go.
 const KINDS: [(&str, u32, u32); 6] = [
     ("file", libc::S_IFREG, 0),
     ("dir", libc::S_IFDIR, 1 << 31),

@@ -195,11 +195,12 @@ fn other_password(target: &Target) -> io::Error {
 const CONFIG: &str = "config";
 const KEYS: &str = "keys";
 
-/// First byte of a document that zstd has packed.
+/// The first byte of a document that is compressed with zstd.
 const COMPRESSED: u8 = 2;
 
-/// Irreducible, as restic demands. Only its own backups into the repository are cut by it.
+/// Restic requires an irreducible polynomial. Only its own backups into this repository use it for
+/// chunking.
 const POLYNOMIAL: &str = "25b468838dcb75";
 
-/// Each try takes a tenth of a second or more.
+/// Trying a key file takes 100 ms or more.
 const KEYS_MAX: usize = 20;

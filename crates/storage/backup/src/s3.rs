@@ -1,9 +1,7 @@
-//! A bucket of S3, or of a server that speaks its protocol.
+//! A small blocking client for S3 and compatible servers, with retries.
 //!
-//! Owns: the form of the secret with the key, requests, and their retries.
-//! Does not know: repositories.
-//! Invariant: the key comes from the secret alone, and neither it nor a signed address is in a
-//! message.
+//! Credentials come only from the secret, never from the environment. Error messages contain
+//! neither the credentials nor a signed URL.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,7 +19,7 @@ use tokio::runtime::Handle;
 use crate::bad;
 use crate::target::{FILE_BYTES_MAX, Listed};
 
-/// A server, and the key for it.
+/// The endpoint of a server, and the credentials for it.
 #[derive(Debug)]
 pub struct BucketAccess {
     pub endpoint: Url,
@@ -32,7 +30,7 @@ pub struct BucketAccess {
 #[derive(Debug)]
 pub struct Bucket {
     bucket: rusty_s3::Bucket,
-    /// Empty, or with a slash at its end.
+    /// Either empty or ending in a slash.
     prefix: String,
     key: Credentials,
     client: Client,
@@ -40,7 +38,7 @@ pub struct Bucket {
 }
 
 impl BucketAccess {
-    /// Reads lines of `NAME=value`, with the names of the variables of AWS's own tools.
+    /// Parses `NAME=value` lines, with the variable names that AWS's own tools use.
     pub fn parse(secret: &str) -> io::Result<Self> {
         let wrong = |words: String| bad(format!("shoal.backup-secret: {words}"));
         let mut values = BTreeMap::new();
@@ -193,7 +191,7 @@ fn error_code(body: &[u8]) -> String {
     code.take_while(char::is_ascii_alphanumeric).take(64).collect()
 }
 
-/// Only the code: the rest may repeat the request.
+/// Includes only the error code, because the rest of the body may repeat the signed request.
 fn refusal(status: u16, body: &[u8]) -> io::Error {
     let code = error_code(body);
     let kind = if code == "NoSuchKey" { io::ErrorKind::NotFound } else { io::ErrorKind::Other };
@@ -211,14 +209,14 @@ const NAMES: [&str; 6] = [
     "AWS_ENDPOINT_URL",
 ];
 
-/// A pack at 1 Mbit/s.
+/// Enough to transfer a pack at 1 Mbit/s.
 const REQUEST_LIMIT: Duration = Duration::from_secs(180);
 const PAUSES_MS: [u64; 4] = [250, 1_000, 3_000, 8_000];
 
-/// Longer than all tries together.
+/// Longer than all attempts together.
 const SIGNED_FOR: Duration = Duration::from_secs(1_800);
 
-/// Of 1,000 names each: packs of 160 TB.
+/// A page has 1,000 names, so this allows 160 TB of packs.
 const PAGES_MAX: u32 = 10_000;
 
 #[cfg(test)]

@@ -247,7 +247,7 @@ impl<'a> Saver<'a> {
         self.blobs.put(Kind::Data, &bytes[..length])
     }
 
-    /// From the last entry to the first, so that a directory comes after all that it holds.
+    /// Goes from the last entry to the first, so that each directory is written after its contents.
     fn put_tree(
         &mut self,
         volume: &str,
@@ -281,8 +281,8 @@ impl<'a> Saver<'a> {
 /// One to find damage in a sample, one to find all of it, and one to replace it.
 const ATTEMPTS_MAX: usize = 3;
 
-/// For a prune to end, or the lock of one that was killed to become stale.
+/// Long enough for a prune to finish, or for the lock of a killed one to become stale.
 const LOCK_LIMIT: Duration = Duration::from_secs(31 * 60);
 
-/// For containers that are starting or ending, and for a burst of writes.
+/// Allows for containers that are starting or stopping, and for a burst of writes.
 const ROUND_LIMIT: Duration = Duration::from_secs(30);

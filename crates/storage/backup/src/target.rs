@@ -1,7 +1,6 @@
-//! The place of a repository.
+//! Reads and writes files in the place where a repository is stored: a directory or an S3 bucket.
 //!
-//! Owns: files by their paths below it. Does not know: what they hold.
-//! Invariant: a file that was put is there as a whole, also after a power cut.
+//! Writes are atomic and durable, so a file is either complete or absent, even after a power cut.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -94,7 +93,7 @@ impl Target {
         )
     }
 
-    /// The same for each way to write it.
+    /// The target in a normalized form, which is the same however the user wrote it.
     #[must_use]
     pub fn name(&self) -> String {
         match self {
@@ -200,5 +199,5 @@ fn describe(entry: &fs::DirEntry) -> Option<Listed> {
 /// Enough to transfer a pack at 1 Mbit/s.
 const CALL_LIMIT: Duration = Duration::from_secs(180);
 
-/// Of a file or a blob: the list of a directory with two million names.
+/// The limit for a file or a blob. It fits the listing of a directory with two million names.
 pub(crate) const FILE_BYTES_MAX: u64 = 1 << 30;

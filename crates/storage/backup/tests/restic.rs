@@ -1,4 +1,4 @@
-//! Repositories against restic itself, of the package of that name.
+//! Checks repositories against restic itself, which has to be installed.
 
 #![allow(clippy::unwrap_used)] // A test: see the lints of the workspace.
 

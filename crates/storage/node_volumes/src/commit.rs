@@ -69,6 +69,7 @@ impl<'a> Prepared<'a> {
             self.report(&members, copied_at);
             result?;
         }
+        // Fails if the role ended during the commit, so that the old primary gets no confirmation.
         members.get(&self.id).map_or(Ok(()), |own| self.promise(own))
     }
 

@@ -12,7 +12,7 @@ use crate::slot::Found;
 use crate::{Node, lock};
 
 impl Node {
-    /// Of a folder and a copy the later one.
+    /// Returns the volume's directory or its copy, whichever has the later generation.
     pub(crate) fn find(&self, id: VolumeId, name: &str) -> io::Result<Option<Found>> {
         let mark = self.local(name)?.and_then(|volume| volume.mark);
         let mark = mark.filter(|mark| mark.id == id.to_string());
@@ -58,7 +58,7 @@ impl Duty {
         }
     }
 
-    /// Makes an empty folder unless there is one.
+    /// Creates an empty directory unless the volume has one.
     pub(crate) async fn create(&self) -> io::Result<()> {
         let mut empty = Volume::default();
         empty.labels.clone_from(&self.volume.labels);

@@ -1,9 +1,9 @@
-//! The loop of one volume.
+//! The worker loop of one volume. It derives this node's role from the order and from what is on
+//! disk, and performs that role until the order changes.
 //!
-//! Owns: which duty follows from the order and the disk, and when it is over.
-//! Does not know: how a duty is done.
-//! Invariant: one duty at a time: the next begins when the last has let go of the disk. Data
-//! without an order, or of a later generation than the order's, is left alone.
+//! Only one role runs at a time, and the next starts only after the previous one has stopped using
+//! the disk. Data without an order is left alone, and so is data of a later generation than the
+//! order's.
 
 use std::io;
 use std::sync::Arc;
@@ -19,14 +19,14 @@ use crate::link::ended;
 use crate::slot::{Found, Slot};
 use crate::{Node, TICK, blocking, jobs};
 
-/// Work that an order asks for.
+/// Performs one role or job for a volume, for as long as the order asks for it.
 #[derive(Clone)]
 pub(crate) struct Duty {
     pub(crate) node: Arc<Node>,
     pub(crate) slot: Arc<Slot>,
-    /// The record at its beginning.
+    /// The volume's record when the work began.
     pub(crate) volume: Arc<Volume>,
-    /// Tells of that record and a later one whether the work goes on.
+    /// Compares that record with a later one, and returns `true` if the work should continue.
     pub(crate) lasts: fn(&Volume, &Volume) -> bool,
 }
 
@@ -40,7 +40,7 @@ enum Role {
     DropCopy,
 }
 
-/// Ends when there is neither an order nor data.
+/// Returns when the node has neither an order for the volume nor any of its data.
 pub(crate) async fn run(
     node: Arc<Node>,
     slot: Arc<Slot>,
@@ -102,15 +102,16 @@ fn decide_role(me: NodeId, volume: &Volume, found: Option<&Found>) -> Role {
     let awaits_standby =
         volume.policy().is_copied && volume.holder.is_none() && !volume.services.is_empty();
     match volume.home {
+        // The managers were restored from a backup, and have yet to learn of the newer data.
         _ if found.is_some_and(|one| one.generation > volume.generation) => Role::Wait,
         None => Role::Wait,
         Some(home) if home == me && is_opening && !is_current => Role::Open,
         Some(home) if home == me => Role::Home,
-        // Until the new home has opened, the data here may be the last.
+        // Until the new primary has opened the volume, this may be the last copy.
         _ if is_opening || is_current => Role::Wait,
         _ if folder.is_some() => Role::Retire,
         _ if volume.holder == Some(me) => Role::Holder,
-        // The copy here is the only one until the next holder has its own.
+        // This is the only copy until the next standby has a complete one.
         _ if volume.is_leased() && !volume.holder_is_whole => Role::Wait,
         // Right after a move or a failover the next standby may not be chosen yet.
         _ if awaits_standby && found.is_some_and(|one| one.generation < volume.generation) => {
@@ -149,13 +150,14 @@ impl Duty {
         Ok(())
     }
 
-    /// Fails once the duty is over.
+    /// Fails once the order no longer asks for this work.
     pub(crate) fn check(&self) -> io::Result<()> {
         let orders = &self.slot.orders;
         let goes_on = orders.has_changed().is_ok() && self.goes_on(orders.borrow().as_ref());
         if goes_on { Ok(()) } else { Err(ended("the volume's order has changed")) }
     }
 
+    /// Waits until the order no longer asks for this work.
     pub(crate) async fn over(&self) {
         let _ = self.slot.orders.clone().wait_for(|order| !self.goes_on(order.as_ref())).await;
     }
@@ -164,12 +166,13 @@ impl Duty {
         order.is_some_and(|order| (self.lasts)(&self.volume, &order.volume))
     }
 
-    /// Ends early with the duty.
+    /// Sleeps, but returns early if the work is superseded.
     pub(crate) async fn pause(&self, time: Duration) {
         let _ = tokio::time::timeout(time, self.over()).await;
     }
 
-    /// Gives up work that touches no disk when the duty is over.
+    /// Cancels `work` if this work is superseded. It must not be used for anything that touches the
+    /// disk, because blocking calls would keep running.
     pub(crate) async fn during<T>(&self, work: impl Future<Output = T>) -> io::Result<T> {
         tokio::select! {
             biased;
@@ -186,7 +189,8 @@ impl Duty {
         blocking(move || work(&duty)).await
     }
 
-    /// Reports an error by how long it will last, and waits for the next try.
+    /// Reports an error according to how long it is likely to last, and waits before the next
+    /// attempt.
     pub(crate) async fn complain(&self, error: &io::Error) {
         let (words, volume) = (Some(error.to_string()), &self.slot.name);
         let (before, ticks) = match error.kind() {
@@ -197,7 +201,7 @@ impl Duty {
             io::ErrorKind::Unsupported => {
                 (self.slot.status().problem.replace(error.to_string()), 60)
             }
-            // Containers have stood still for ten seconds: by a stall of the host, or each time.
+            // The containers were frozen for ten seconds. That may recur, so back off steeply.
             io::ErrorKind::TimedOut => {
                 let mut status = self.slot.status();
                 status.rest_ticks = (3 * status.rest_ticks).clamp(5, 1_000);
@@ -211,7 +215,7 @@ impl Duty {
             tracing::warn!(volume, %error, "work on a volume is held up");
         }
         self.node.publish();
-        // The next step of a move does not wait.
+        // A new phase ends the delay, because the tasks may be down during a move.
         let mut orders = self.slot.orders.clone();
         let phase = |order: &Option<VolumeOrder>| order.as_ref().map(|order| order.volume.phase);
         let known = phase(&orders.borrow());

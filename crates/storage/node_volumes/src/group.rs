@@ -20,7 +20,7 @@ use crate::home::{Source, is_catching_up, remark};
 use crate::link::{Link, OnDuty, ended};
 use crate::{TICK, blocking, lock, now};
 
-/// A volume whose primary is this node, for the length of one duty.
+/// A volume whose primary is this node. It exists for as long as one worker's role does.
 pub(crate) struct Member {
     pub(crate) duty: Duty,
     standby: NodeId,

@@ -1,9 +1,9 @@
-//! Data that changes its role: a copy is opened, a folder is left behind.
+//! Changes the role of local data: promotes a copy to a volume, and retires the directory of a
+//! former primary.
 //!
-//! Owns: the marks of folders, the places of copies, and what is deleted or kept.
-//! Does not know: streams.
-//! Invariant: a copy becomes a volume by one rename, with its new generation: after a crash there
-//! is the one or the other.
+//! A copy becomes a volume by a single rename that includes its new generation, so a crash leaves
+//! either the copy or the volume. Whatever may be the last good copy is retained under another name
+//! instead of being deleted.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -38,7 +38,7 @@ impl Node {
         self.staged_dir(id).join(ContainerRuntime::VOLUME_CONTENT)
     }
 
-    /// All data of the cluster's volumes on this node.
+    /// Finds all data of the cluster's volumes on this node. It runs once, when the daemon starts.
     pub(crate) fn survey(&self) -> BTreeMap<VolumeId, Found> {
         let _ = remove(&self.scratch_dir());
         let copies = fs::read_dir(self.copies_dir()).into_iter().flatten().flatten();
@@ -58,7 +58,7 @@ impl Node {
 }
 
 impl Duty {
-    /// Leaves a home with its folder and nothing else.
+    /// Leaves a primary with only its directory. Any leftover copy becomes a retained volume.
     pub(crate) fn settle(&self) -> io::Result<()> {
         self.keep_copy("was a copy that has not been opened")?;
         self.mark()?;
@@ -66,6 +66,8 @@ impl Duty {
     }
 
     pub(crate) async fn open(&self) -> io::Result<()> {
+        // From here on the old primary gets no more answers, so its lease ends by `promised`. After
+        // a move its tasks have already stopped, and there is nothing to wait for.
         let promised = self.slot.status().word.close();
         match self.volume.arrival.map(|arrival| arrival.kind) {
             Some(ArrivalKind::Move) => {}
@@ -124,7 +126,7 @@ impl Duty {
         }
     }
 
-    /// Deals with the folder of a generation that has ended.
+    /// Deletes or retains the directory of a generation that has ended.
     pub(crate) fn retire(&self, source: &Source) -> io::Result<()> {
         let (runtime, name) = (&self.node.runtime, &self.slot.name);
         runtime.check_volume_idle(name)?;
@@ -199,7 +201,7 @@ impl Duty {
         remove(&trash)
     }
 
-    /// Deals with a copy that is wanted no more.
+    /// Deletes or retains a copy that is no longer needed.
     pub(crate) fn drop_copy(&self) -> io::Result<()> {
         let generation = self.slot.status().found.as_ref().map_or(0, |found| found.generation);
         let deletion =
@@ -211,7 +213,7 @@ impl Duty {
         }
     }
 
-    /// Makes a kept volume of a whole copy, and removes any other.
+    /// Turns a complete copy into a retained volume, and removes an incomplete one.
     pub(crate) fn keep_copy(&self, reason: &str) -> io::Result<()> {
         let mut reason = reason.to_owned();
         let built = self.build_copy(|copy| {
@@ -232,7 +234,7 @@ impl Duty {
         self.unlink_objects(&kept)
     }
 
-    /// Makes the folder of a whole copy beside its objects, and returns its record.
+    /// Builds the directory of a complete copy next to its objects, and returns a record for it.
     fn build_copy(
         &self,
         vet: impl FnOnce(&mut Replica) -> io::Result<()>,
@@ -285,7 +287,7 @@ impl Duty {
         names.iter().rev().take(RETAINED_MAX).map(|name| runtime.volume_path(name)).collect()
     }
 
-    /// Takes away the second names of the files of a volume that was a copy.
+    /// Removes the objects of a promoted copy, which are hard links to the volume's files.
     fn unlink_objects(&self, volume: &str) -> io::Result<()> {
         remove(&self.node.runtime.volumes_dir().join(volume).join(COPY))
     }
@@ -296,7 +298,8 @@ impl Duty {
         trash.map_or(Ok(()), |trash| remove(&trash))
     }
 
-    /// Every deletion begins with this rename, so that no half is ever taken for the whole.
+    /// Every deletion begins with this rename, so that half-deleted data is never mistaken for
+    /// complete data.
     fn move_to_trash(&self, _: Permit, dir: &Path) -> io::Result<Option<PathBuf>> {
         if !dir.exists() {
             return Ok(None);
@@ -305,7 +308,7 @@ impl Duty {
         fs::rename(dir, &trash).map(|()| Some(trash))
     }
 
-    /// An empty folder on the file system of volumes.
+    /// Creates an empty directory on the same file system as the volumes.
     pub(crate) fn scratch(&self, purpose: &str) -> io::Result<PathBuf> {
         use std::os::unix::fs::DirBuilderExt;
         let dir = self.node.scratch_dir().join(format!("{}-{purpose}", self.slot.id));
@@ -319,7 +322,7 @@ impl Duty {
     }
 }
 
-/// The folder with a copy's objects.
+/// The directory with a copy's objects and state.
 const COPY: &str = ".copy";
 
 /// The retained volumes that a new copy looks in for its files.

@@ -1,7 +1,8 @@
-//! The duty of the node that holds a volume's copy.
+//! The standby's role: accepts the primary's streams, answers its lease requests, and applies its
+//! syncs.
 //!
-//! Owns: whose streams are taken, and the answers to the home. Does not know: the copy's files.
-//! Invariant: the word is given, and the report renewed, before the home hears of anything.
+//! The standby renews its lease promise before every response. The primary extends its tasks'
+//! leases from those responses, so an answer without a promise could lead to two writers.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use crate::link::{Link, ended, within};
 use crate::slot::Found;
 use crate::{Node, TICK, lock, now};
 
-/// A stream of rounds, after its first frame.
+/// A sync stream whose greeting has been read.
 pub(crate) struct Arrived {
     home: NodeId,
     head: Head,
@@ -33,7 +34,7 @@ pub(crate) struct Arrived {
     breaks: watch::Receiver<()>,
 }
 
-/// Answers the questions of a stream, or hands its rounds to the volume's loop.
+/// Answers the requests on a lease stream, or hands a sync stream to the volume's worker.
 pub(crate) async fn accept(node: Arc<Node>, peer: NodeId, stream: PeerStream) {
     if let Err(error) = serve(&node, peer, stream).await {
         tracing::debug!(node.id = %peer, %error, "a stream of a volume has ended");
@@ -86,8 +87,9 @@ async fn first_frame(stream: &mut PeerStream) -> io::Result<Frame> {
 }
 
 impl Duty {
-    /// Returns when the duty is over.
+    /// Returns when the role has ended.
     pub(crate) async fn be_holder(&self, streams: &mut mpsc::Receiver<Arrived>) {
+        // Start with a full promise, because an earlier daemon may have just given one.
         self.slot.status().word = Word::new(now());
         if self.slot.status().found.is_none() {
             self.slot.set_found(self.volume.generation, ReplicaState::Partial);
@@ -266,13 +268,13 @@ const SUSPICIOUS_SILENCE: Millis = Millis::from_secs(6);
 
 const CHECK_BEFORE_BUILD: Duration = Duration::from_secs(3);
 
-/// Checked between two looks at the order.
+/// This much is scrubbed between two checks of the order.
 pub(crate) const CHECK_BYTES: u64 = 16 * 1024 * 1024;
 
 const GREETING_LIMIT: Duration = Duration::from_secs(5);
 
-/// With all labels of the volume.
+/// A greeting includes all labels of the volume.
 const GREETING_BYTES_MAX: u32 = 1024 * 1024;
 
-/// The home asks each second, and gives a stream up long before this.
+/// The primary sends a request every second, and gives up on a stream long before this.
 const QUESTION_LIMIT: Duration = Duration::from_secs(30);

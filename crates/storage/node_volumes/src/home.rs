@@ -1,4 +1,4 @@
-//! The duty of a volume's primary: it sends syncs, and the questions that extend its lease.
+//! The primary's role: sends syncs to the standby, and the requests that extend its tasks' leases.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -16,8 +16,8 @@ use crate::duty::Duty;
 use crate::link::within;
 use crate::{TICK, blocking, lock, now};
 
-/// The hashes of a volume and the changes since. They outlive a duty: after a move they prove that
-/// the folder can go.
+/// A volume's block hashes and the writes since the last sync. They outlive a role, because after a
+/// move they prove that the old directory can be deleted.
 #[derive(Clone, Default)]
 pub(crate) struct Source(Arc<Mutex<Option<(Sender, VolumeWriters)>>>);
 
@@ -37,7 +37,7 @@ impl Source {
 }
 
 impl Duty {
-    /// Returns when the duty is over, or the folder cannot be marked.
+    /// Returns when the role has ended, or if the directory cannot be marked.
     pub(crate) async fn be_home(&self, source: &Source) -> io::Result<()> {
         self.blocking(Self::settle).await?;
         self.slot.set_found(self.volume.generation, ReplicaState::Open);
@@ -85,6 +85,8 @@ impl Duty {
                 continue;
             }
             bytes.push(b'?');
+            // The lease counts from before the request is sent, and the standby's promise from
+            // after it has arrived. So the lease ends first, however long the network takes.
             let asked = now();
             within(ANSWER_LIMIT, async {
                 stream.write_all(&std::mem::take(&mut bytes)).await?;
@@ -106,7 +108,8 @@ pub(crate) fn is_catching_up(volume: &Volume) -> bool {
         || volume.phase == VolumePhase::Stopping && volume.target.is_some()
 }
 
-/// Keeps pauses that will be long each time to a hundredth of the time.
+/// If every pause is going to be long, syncs are spaced so that pauses take at most 1 % of the
+/// time.
 pub(crate) fn rest(round: &Round) -> Duration {
     let is_large = round.whole_bytes > LARGE_BYTES || round.listed > LARGE_FILES;
     round.pause.as_duration() * if is_large { 100 } else { 0 }
@@ -137,6 +140,6 @@ pub(crate) fn remark(sender: &Sender, writers: &VolumeWriters, round: &Round) ->
 /// Leaves time for a new stream before the lease ends.
 const ANSWER_LIMIT: Duration = Duration::from_secs(8);
 
-/// Each takes some 50 ms of a pause.
+/// This and the next limit each add about 50 ms to a pause.
 const LARGE_BYTES: u64 = 128 * 1024 * 1024;
 const LARGE_FILES: usize = 20_000;

@@ -23,7 +23,6 @@ use crate::duty::Duty;
 use crate::slot::Slot;
 use crate::{Node, blocking, lock};
 
-/// One job under way.
 struct Work {
     job: VolumeJob,
     /// Never empty. The first is the volume that the user named.
@@ -33,20 +32,20 @@ struct Work {
 
 /// One volume of a job.
 struct Member {
-    /// Lasts for as long as the volume's record has the job.
+    /// It stays current for as long as the volume's record has the job.
     duty: Duty,
     /// As it was when the job began.
     order: VolumeOrder,
     findings: Mutex<Findings>,
 }
 
-/// A directory that goes when the job does, however that ends.
+/// A directory that is removed when the job ends, however it ends.
 struct Scratch(PathBuf);
 
 /// A message or an error for each member.
 type Results = Vec<io::Result<String>>;
 
-/// Does each job of this node once.
+/// Runs each job for this volume once.
 pub(crate) async fn run(node: &Arc<Node>, slot: &Arc<Slot>) {
     // Renewed with each order, and with each change of the data.
     let mut reports = node.report.subscribe();
@@ -213,7 +212,7 @@ impl Drop for Scratch {
 }
 
 impl Duty {
-    /// Refuses a volume whose data lies elsewhere.
+    /// Returns the local volume. Fails if its data is mounted from elsewhere.
     pub(crate) fn own_folder(&self) -> io::Result<Option<Volume>> {
         match self.node.local(&self.slot.name)? {
             Some(local) if !local.options.is_empty() => {

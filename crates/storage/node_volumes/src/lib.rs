@@ -1,9 +1,12 @@
-//! One node's part of the cluster's volumes: rounds, copies, moves, kept folders and backups.
+//! Carries out the managers' decisions about volumes on one node: replication, moves, failovers,
+//! backups and restores.
 //!
-//! Owns: a loop for each volume, which brings the disk to what the volume's record says.
-//! Does not know: managers, or how streams reach other nodes.
-//! Invariant: a volume's folder is deleted only after a move, when the new primary has read all
-//! of it back and the hashes agree. In all other cases it is renamed and retained.
+//! The agent passes in an *order* for each volume that concerns this node, which contains the
+//! volume's record. One worker loop per volume brings the disk in line with its order, and the node
+//! reports back what it has. This crate never talks to the managers itself.
+//!
+//! A volume's directory is deleted only after a move, once the new primary has read all of it back
+//! and the hashes agree. In every other case it is renamed and retained.
 
 mod commit;
 mod directory;
@@ -38,7 +41,7 @@ pub use crate::jobs::{list_backups, open_target};
 pub use crate::service::VolumeService;
 use crate::slot::{Found, Slot};
 
-/// Shared by the loops of all volumes.
+/// The state that the workers of all volumes on this node share.
 struct Node {
     id: NodeId,
     runtime: ContainerRuntime,
@@ -47,19 +50,19 @@ struct Node {
     answers: watch::Sender<BTreeMap<VolumeId, HolderAnswer>>,
     slots: Mutex<BTreeMap<VolumeId, Arc<Slot>>>,
     commits: commit::Commits,
-    /// Of local volumes, as last measured.
+    /// The last measured size of each local volume.
     sizes: Mutex<BTreeMap<String, u64>>,
     health: Mutex<report::Health>,
 }
 
-/// The loops, which end with this. Their blocking work ends when its orders close.
+/// Dropping this stops the workers. Their blocking calls return when the order channels close.
 struct Loops {
     node: Arc<Node>,
     orders: BTreeMap<VolumeId, watch::Sender<Option<VolumeOrder>>>,
     running: JoinSet<VolumeId>,
 }
 
-/// Follows the orders until they close.
+/// Runs the volume workers until the order channel closes.
 async fn keep(runtime: ContainerRuntime, links: VolumeLinks) {
     let VolumeLinks { node: id, mut orders, report, answers, open, mut incoming, stop } = links;
     let node = Arc::new(Node {
@@ -129,12 +132,12 @@ impl Loops {
 }
 
 impl Node {
-    /// Has a folder for each copy, which becomes the volume's by one rename.
+    /// Contains a directory for each standby copy. A single rename turns that into a volume.
     fn copies_dir(&self) -> PathBuf {
         self.runtime.volumes_dir().join(".copies")
     }
 
-    /// Holds nothing that has to outlive the daemon.
+    /// For temporary files. It is emptied when the daemon starts.
     fn scratch_dir(&self) -> PathBuf {
         self.runtime.volumes_dir().join(".scratch")
     }
@@ -154,8 +157,8 @@ fn now() -> Millis {
     clock::SystemClock.monotonic()
 }
 
-/// Between two reports, two questions to a holder, and two tries.
+/// The time between two reports, between two lease requests, and between retries.
 const TICK: Duration = Duration::from_secs(1);
 
-/// From other nodes; each copy has one that lasts.
+/// The limit on incoming streams. Each copy on this node keeps one open.
 const STREAMS_MAX: usize = 4_096;

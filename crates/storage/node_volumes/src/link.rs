@@ -1,8 +1,7 @@
-//! A stream of rounds, and a volume's containers, for blocking code.
+//! Adapts a peer stream and a volume's containers for the blocking code in `replication`.
 //!
-//! Owns: the bounds of its waits. Does not know: frames.
-//! Invariant: each call ends with its duty, and a stream's errors are told from a disk's by their
-//! kind, `ConnectionAborted`.
+//! Every call fails once the worker's role has ended. Stream errors always have the kind
+//! `ConnectionAborted`, so that callers can tell them from disk errors.
 
 use std::fmt::Display;
 use std::io::{self, Read, Write};
@@ -23,7 +22,7 @@ pub(crate) struct Link {
     breaks: watch::Receiver<()>,
 }
 
-/// Writers whose round ends with the duty.
+/// Writers that abort the sync once the worker's role has ended.
 pub(crate) struct OnDuty<'a>(pub(crate) &'a Duty, pub(crate) &'a mut dyn Writers);
 
 pub(crate) fn ended(reason: impl Display) -> io::Error {
@@ -107,6 +106,6 @@ impl Writers for OnDuty<'_> {
 
 const BUFFER_BYTES: usize = 128 * 1024;
 
-/// A home is silent while it reads what has not changed. A dead peer shows much sooner, by the
-/// questions.
+/// A primary sends nothing while it reads unchanged data, which can take hours. The lease stream
+/// detects a dead peer much sooner.
 const SILENCE_MAX: Duration = Duration::from_secs(4 * 3_600);

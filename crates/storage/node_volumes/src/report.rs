@@ -1,7 +1,7 @@
-//! The node's report of its volumes.
+//! Builds the report of this node's volumes, which the agent sends to the managers.
 //!
-//! Owns: its content, and how often the disk is read for it. Does not know: who reads it.
-//! Invariant: a step of a move is reported only while the order asks for it.
+//! The disk is read once a second, and changes in memory are published at once. A step of a move is
+//! reported only while the order still asks for it, so a stale step cannot advance a later move.
 
 mod health;
 
@@ -30,7 +30,7 @@ pub(crate) async fn renew(node: Arc<Node>) {
     }
 }
 
-/// Measures the named volumes again and again, in a five-hundredth of the time.
+/// Measures the size of each named volume repeatedly, using at most 0.2 % of the time.
 pub(crate) async fn measure(node: Arc<Node>) {
     loop {
         let all = node.report.borrow().as_ref().map(|all| all.local.clone()).unwrap_or_default();
@@ -45,14 +45,15 @@ pub(crate) async fn measure(node: Arc<Node>) {
 }
 
 impl Node {
-    /// Renews the part on replicas, once there is a report.
+    /// Updates the replicas in the report. It does nothing until the first full report has been
+    /// made.
     pub(crate) fn publish(&self) {
         self.report.send_if_modified(|report| {
             report.as_mut().map(|report| report.replicas = self.replicas()).is_some()
         });
     }
 
-    /// Reads the disk.
+    /// Reads the disk and updates the whole report. Blocks.
     pub(crate) fn publish_all(&self) -> std::io::Result<()> {
         // Held to the end, so that no earlier list follows a later one.
         let sizes = lock(&self.sizes);

@@ -37,7 +37,7 @@ struct Schedule {
 }
 
 impl Duty {
-    /// Returns when the duty is over.
+    /// Returns when the role has ended.
     pub(crate) async fn send_rounds(&self, standby: NodeId, source: &Source) {
         if matches!(self.volume.phase, VolumePhase::Opening | VolumePhase::Replacing) {
             return self.over().await;
@@ -69,7 +69,7 @@ impl Duty {
 }
 
 impl Schedule {
-    /// One sync, and the time until the next.
+    /// Runs one sync, and waits until the next is due.
     async fn turn(&mut self) -> io::Result<()> {
         let Synced { volume, began, round } = self.sync().await?;
         let round = round.map_err(|error| io::Error::new(error.kind(), error.to_string()))?;
@@ -299,5 +299,5 @@ const SCRUB_PASS_SECONDS_MAX: u64 = 24 * 3_600;
 /// A sync that falls due waits for one batch at most.
 const BATCH_BYTES: u64 = 32 * 1024 * 1024;
 
-/// Then the tasks are stopped for a move though rounds take more than a second.
+/// After this many, the tasks are stopped for a move even though syncs still take over a second.
 const SLOW_ROUNDS_MAX: u32 = 5;

@@ -1,8 +1,7 @@
-//! One volume on this node: its order, and all that is known of its data.
+//! The state of one volume on this node, which its worker, its streams and the report share.
 //!
-//! Owns: the state that its loop, its streams and the report share. Does not know: the disk.
-//! Invariant: the word is given and the order read under one lock, so that no answer follows the
-//! decision to open the copy.
+//! The standby reads the order and renews its lease promise under one lock. So once the worker has
+//! decided to promote the copy, no further promise can reach the old primary.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -23,13 +22,13 @@ pub(crate) struct Slot {
     pub(crate) id: VolumeId,
     pub(crate) name: String,
     pub(crate) orders: watch::Receiver<Option<VolumeOrder>>,
-    /// Streams of rounds, for the loop.
+    /// Passes incoming sync streams to the worker.
     pub(crate) streams: mpsc::Sender<Arrived>,
-    /// A change ends the present stream of rounds, whose peer is gone or has begun a new one.
+    /// A change closes the current sync stream, because its peer is gone or has opened a new one.
     pub(crate) breaks: watch::Sender<()>,
     /// A change asks the primary for a sync right away.
     pub(crate) sync_now: watch::Sender<()>,
-    /// Held during a round, and while the folder or its record is replaced.
+    /// Held during a sync, and while the directory or its record is being replaced.
     pub(crate) folder: Mutex<()>,
     /// On the primary: the volume's part in its group's syncs.
     pub(crate) member: Mutex<Weak<Member>>,
@@ -38,28 +37,28 @@ pub(crate) struct Slot {
     status: Mutex<Status>,
 }
 
-/// Data on the disk.
+/// The directory or the copy that this node has on disk.
 #[derive(Clone, Debug)]
 pub(crate) struct Found {
     pub(crate) name: String,
     pub(crate) generation: u64,
-    /// `Open` for a folder.
+    /// `Open` for a directory.
     pub(crate) state: ReplicaState,
-    /// The moment of a whole copy.
+    /// The moment that a complete copy shows.
     pub(crate) copy_of: Option<Timestamp>,
 }
 
-/// Times are monotonic.
+/// Its times are by the monotonic clock.
 pub(crate) struct Status {
     pub(crate) found: Option<Found>,
     pub(crate) word: Word,
-    /// Moment of the last whole round.
+    /// The moment that the last complete sync captured.
     pub(crate) copied_at: Option<Millis>,
     pub(crate) home_heard_at: Option<Millis>,
     pub(crate) round: Option<Round>,
-    /// The last wait after a pause that was too long; zero after a whole round.
+    /// The last delay after a pause that was too long. A complete sync resets it.
     pub(crate) rest_ticks: u32,
-    /// The step that a move has reached; it counts while the order asks for it.
+    /// The step that a move has reached. It counts only while the order asks for it.
     pub(crate) step: Option<ReplicaState>,
     pub(crate) problem: Option<String>,
     pub(crate) remark: Option<String>,
@@ -148,7 +147,8 @@ impl Slot {
         self.status().found = Some(Found::new(&self.name, generation, state));
     }
 
-    /// Promises `home` not to open the copy for the time of a word, if `me` may still do so.
+    /// Promises the primary not to promote the copy before its lease has expired. Fails if this
+    /// node is no longer the standby of that primary and generation.
     pub(crate) fn give_word(&self, me: NodeId, home: NodeId, generation: u64) -> io::Result<()> {
         let mut status = self.status();
         let is_ordered =

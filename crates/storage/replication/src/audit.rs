@@ -38,7 +38,8 @@ struct Suspect {
 }
 
 impl Scanner {
-    /// A file that changed where the writers' ranges did not say so. They do not count since.
+    /// A file that changed outside the reported ranges. Once there is one, reported ranges are no
+    /// longer trusted.
     #[must_use]
     pub fn missed(&self) -> Option<&PathBuf> {
         self.audit.missed.as_ref()
@@ -50,8 +51,8 @@ impl Scanner {
         self.audit.damaged.iter().find_map(|object| self.listing.path(*object))
     }
 
-    /// Compares the next 8 MiB with their hashes, while the writers run. The next round finds out
-    /// whether it is told of the differences.
+    /// Compares the next 8 MiB with their hashes while the writers run. The next sync checks
+    /// whether any differences were reported as writes.
     pub fn check_some(&mut self) -> io::Result<()> {
         self.mark_some_names();
         let root = Root::open(&self.folder)?;
@@ -93,7 +94,7 @@ impl Scanner {
         Ok(())
     }
 
-    /// Has the next round list some more names, in case a change was never reported.
+    /// Makes the next sync list some more names, in case a change was never reported.
     fn mark_some_names(&mut self) {
         let start = Some(self.audit.entry).filter(|at| *at < self.tree.entries.len()).unwrap_or(0);
         self.audit.entry = start + CHECKED_NAMES;

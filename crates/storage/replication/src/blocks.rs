@@ -13,7 +13,7 @@ use crate::{BLOCK_BYTES, PIECE_BYTES};
 
 pub(crate) const BLOCK: usize = BLOCK_BYTES as usize;
 
-/// The hash of a block of which the receiver may have anything.
+/// Stands in for the hash of a block whose contents at the receiver are unknown.
 pub(crate) const UNKNOWN: u64 = 0;
 
 /// An open regular file.
@@ -115,7 +115,7 @@ pub(crate) fn count(size: u64) -> usize {
     size.div_ceil(BLOCK_BYTES) as usize
 }
 
-/// Cuts at the borders of pieces.
+/// Splits a range of blocks at piece boundaries.
 pub(crate) fn pieces(range: Range<usize>) -> impl Iterator<Item = Range<usize>> {
     let step = PIECE_BYTES as usize / BLOCK;
     (range.start / step..range.end.div_ceil(step))
@@ -123,7 +123,7 @@ pub(crate) fn pieces(range: Range<usize>) -> impl Iterator<Item = Range<usize>> 
         .filter(|piece| !piece.is_empty())
 }
 
-/// Returns the ranges in order, apart from each other, and below `end`.
+/// Sorts the ranges, joins those that touch, and cuts them off at `end`.
 pub(crate) fn merged(mut ranges: Vec<Range<usize>>, end: usize) -> Vec<Range<usize>> {
     ranges.iter_mut().for_each(|range| range.end = range.end.min(end));
     ranges.retain(|range| !range.is_empty());

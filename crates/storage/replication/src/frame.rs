@@ -1,7 +1,7 @@
-//! Frames between the home of a volume and its holder, and in the holder's journal.
+//! The frames that a primary and its standby exchange. The standby's journal uses them too.
 //!
-//! Owns: their bytes: a length of four bytes, little-endian, and protobuf.
-//! Does not know: their order. Invariant: tags are only added, since nodes upgrade one by one.
+//! A frame is a four-byte little-endian length followed by a protobuf message. Nodes are upgraded
+//! one at a time, so tags may be added but never changed.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -14,29 +14,30 @@ use crate::{Entry, PIECE_BYTES, Tree, bad};
 
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum Frame {
-    /// Begins a stream of rounds.
+    /// Opens a stream of syncs.
     #[prost(message, tag = "1")]
     Rounds(Head),
-    /// Begins a stream on which each byte is a question, and its echo the holder's word.
+    /// Opens a lease stream. Each byte is a request, and the standby echoes it to renew its lease
+    /// promise.
     #[prost(message, tag = "2")]
     Questions(Head),
-    /// The holder has the round that the head names, or the one after it.
+    /// `true` if the standby has the sync that the greeting names, or the one after it.
     #[prost(bool, tag = "3")]
     Welcome(bool),
-    /// Asks for the hashes of all that the holder has, with this seed.
+    /// Requests the hashes of everything that the standby has, computed with this seed.
     #[prost(fixed64, tag = "4")]
     Seed(u64),
     #[prost(message, tag = "5")]
     Hashes(Hashes),
     #[prost(message, tag = "6")]
     Data(Data),
-    /// Ends the data of a round.
+    /// Ends the data of a sync.
     #[prost(message, tag = "7")]
     End(State),
-    /// Makes the round count; milliseconds since its moment.
+    /// Commits the sync. The value is the number of milliseconds since its freeze.
     #[prost(uint64, tag = "8")]
     Commit(u64),
-    /// The holder's answer to `Seed`, `End` and `Commit`.
+    /// The standby's response to `Seed`, `End` and `Commit`.
     #[prost(message, tag = "9")]
     Done(()),
     /// Replaces `Welcome` if the greeting has `is_extended`. The frames below need it.
@@ -58,7 +59,7 @@ pub enum Frame {
     Build(()),
 }
 
-/// Names a volume, and a round of it.
+/// Identifies a volume and one of its syncs.
 #[derive(Clone, PartialEq, Message)]
 pub struct Head {
     #[prost(string, tag = "1")]
@@ -185,7 +186,7 @@ pub struct Blocks {
     pub count: u32,
 }
 
-/// A copy but for the contents of its files.
+/// Everything about a copy except the contents of its files.
 #[derive(Clone, PartialEq, Message)]
 pub struct State {
     #[prost(message, required, tag = "1")]
@@ -206,7 +207,7 @@ pub struct Hashes {
     pub first: u32,
 }
 
-/// Bytes of an object, or a number of zeros.
+/// Bytes of an object, or a run of zeros.
 #[derive(Clone, PartialEq, Message)]
 pub struct Data {
     #[prost(uint64, tag = "1")]
@@ -313,7 +314,7 @@ const ATTRIBUTES_TAG: u32 = 12;
 const ATTRIBUTES_MAX: usize = 4 * ENTRIES_MAX;
 /// Everything in a frame but the tree: a piece of data, its hashes, or a head.
 const OTHER_BYTES_MAX: usize = 4 * PIECE_BYTES as usize;
-/// The tree of the largest folder.
+/// Enough for the tree of the largest directory.
 pub(crate) const FRAME_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 #[cfg(test)]

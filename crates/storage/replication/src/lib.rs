@@ -38,9 +38,10 @@ pub use crate::stream::{Sender, sync_together};
 pub use crate::tree::{Attribute, Entry, Tree};
 pub use crate::verify::Verdict;
 
-/// The programs that write to a directory, or to each member of a group of directories.
+/// The processes that write to a directory, or to each member of a group of directories.
 pub trait Writers {
-    /// Stops them, and returns what they have written to the first member since the last call.
+    /// Freezes the processes, and returns what they have written to the first member since the last
+    /// call.
     fn freeze(&mut self) -> io::Result<Changes>;
 
     /// Returns the writes to a further member. Called once for each of them after a freeze.
@@ -54,19 +55,20 @@ pub trait Writers {
         Touched::Untracked
     }
 
-    /// A sign of progress, also while they run. An error ends the round.
+    /// Reports progress, which extends a freeze. It is also called while the processes run. An
+    /// error aborts the sync.
     fn proceed(&mut self) -> io::Result<()>;
 
-    /// Lets them go on; `true` if none has run since [`Self::freeze`].
+    /// Resumes the processes. Returns `true` if none has run since [`Self::freeze`].
     fn thaw(&mut self) -> bool;
 }
 
-/// Writes between two freezes, by inode.
+/// The writes between two freezes, by inode.
 #[derive(Clone, Debug, Default)]
 pub struct Changes {
-    /// `None`: not known, so that the times of files have to tell.
+    /// `None` if the ranges are unknown, so that file times have to show what has changed.
     pub ranges: Option<BTreeMap<u64, Vec<Range<u64>>>>,
-    /// Files that could be written through memory, which leaves no trace.
+    /// Files that may have been written through a memory map, which produces no events.
     pub mapped: BTreeSet<u64>,
     /// Ranges will probably be known at the next freeze.
     pub is_tracked: bool,
@@ -87,7 +89,7 @@ pub enum Touched {
     },
 }
 
-/// The writers of a folder that has none.
+/// For a directory that nothing writes to.
 #[derive(Clone, Copy, Debug)]
 pub struct NoWriters;
 
@@ -109,7 +111,8 @@ impl Writers for NoWriters {
     }
 }
 
-/// Takes an object's number, an offset, and the bytes there, which lie within one piece.
+/// Receives an object's number, an offset, and the bytes at that offset. They never cross a piece
+/// boundary.
 pub type Sink<'a> = dyn FnMut(u64, u64, &[u8]) -> io::Result<()> + 'a;
 
 /// A [`Sink`] that first takes the index of the group's member.
@@ -118,10 +121,11 @@ pub type GroupSink<'a> = dyn FnMut(usize, u64, u64, &[u8]) -> io::Result<()> + '
 /// Files are read in pieces of this size.
 pub const PIECE_BYTES: u64 = 1024 * 1024;
 
-/// The unit of comparison: a page of PostgreSQL.
+/// The unit of comparison. It matches PostgreSQL's page size.
 const BLOCK_BYTES: u64 = 8 * 1024;
 
-/// Length of all files together, holes included. Their hashes take a thousandth of it in memory.
+/// The total length of all files, including holes. Their hashes take a thousandth of that in
+/// memory.
 const FOLDER_BYTES_MAX: u64 = 2 << 40;
 
 fn bad(problem: impl Into<String>) -> io::Error {

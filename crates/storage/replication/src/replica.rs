@@ -41,13 +41,13 @@ pub struct Replica {
     has_unknown_strays: bool,
     /// The object that was written last.
     current: Option<(u64, File)>,
-    /// Bytes until the next look at the disk.
+    /// The number of bytes that may be written before the free disk space is checked again.
     room: u64,
 }
 
 impl Replica {
-    /// Names the copy in `dir`, unless there is none or its state is damaged. It is whole if its
-    /// round is not zero.
+    /// Returns the header of the copy in `dir`, unless there is no copy or its state is damaged.
+    /// The copy is complete if its sync number is not zero.
     pub fn peek(dir: &Path) -> io::Result<Option<Head>> {
         let head = match read_head(&dir.join(COMMITTED)) {
             Ok(None) => read_head(&dir.join(STATE)),
@@ -76,8 +76,9 @@ impl Replica {
         }
     }
 
-    /// Opens the copy in `dir`, and finishes its last round. Without one it begins one of `volume`.
-    /// `sums` is the result of the last [`Self::close`], and is ignored if it is out of date.
+    /// Opens the copy in `dir` and finishes its last sync. If there is no copy, starts an empty one
+    /// of `volume`. `checksums` is the result of the last [`Self::close`], and is ignored if it is
+    /// out of date.
     pub fn open(dir: &Path, volume: &Head, sums: Checksums) -> io::Result<Self> {
         create_objects_dir(dir)?;
         let state: State = match read(&dir.join(STATE))? {
@@ -125,13 +126,14 @@ impl Replica {
         &self.state.head
     }
 
-    /// Makes the prepared round of the copy in `dir` count, also after a power cut.
+    /// Durably commits the prepared sync of the copy in `dir`.
     pub fn commit(dir: &Path) -> io::Result<()> {
         rename(dir, PREPARED, COMMITTED)
     }
 
-    /// Makes the directory of the last whole sync, unless that is there already. It shares its
-    /// files with the copy, which must take no sync once the directory is in use.
+    /// Builds the directory of the last complete sync, unless it exists already. The directory
+    /// shares its files with the copy, so the copy must not accept syncs once the directory is in
+    /// use.
     pub fn build(&mut self, dest: &Path) -> io::Result<()> {
         if !self.sums.is_built || !dest.exists() {
             self.discard_directory(dest)?;
@@ -167,7 +169,7 @@ impl Replica {
         safefs::remove(dest)
     }
 
-    /// Gives back the room of a round that did not end.
+    /// Frees the disk space of a sync that did not finish.
     pub fn abandon(&mut self) -> io::Result<()> {
         self.apply()?;
         self.has_unknown_strays = true;
@@ -219,7 +221,7 @@ impl Replica {
         Frame::Data(data).write(self.journal()?)
     }
 
-    /// Brings everything of a round to the disk.
+    /// Writes everything of a sync to disk, so that a rename can commit it.
     pub(crate) fn prepare(&mut self, state: State) -> io::Result<()> {
         state.tree.check()?;
         let encoded = state.encode_to_vec();
@@ -252,7 +254,7 @@ impl Replica {
         sync(&written)
     }
 
-    /// Works in the journal if its round is committed, and removes it.
+    /// Applies the journal if its sync is committed, and then removes it.
     pub(crate) fn apply(&mut self) -> io::Result<()> {
         self.journal = None;
         self.journal_bytes = 0;
@@ -360,8 +362,8 @@ impl Replica {
     }
 }
 
-/// Bytes that copies may take of a disk. Its last twentieth, up to 256 MiB, is for the node's own
-/// records.
+/// The disk space that copies may use. The last 5 % of the disk, up to 256 MiB, is reserved for the
+/// node's own records.
 pub fn free_bytes(dir: &Path) -> io::Result<u64> {
     let disk = nix::sys::statvfs::statvfs(dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());

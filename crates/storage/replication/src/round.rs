@@ -1,7 +1,8 @@
-//! One sync: passes over a group of directories until a pass has seen them all at a single moment.
+//! Runs one sync: makes passes over a group of directories until a pass has seen them all at a
+//! single moment.
 //!
 //! As much as possible is listed and read while the writers run. They never wait for the receiver,
-//! and are thawed however a pass ends.
+//! and they are thawed however a pass ends.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,21 +15,21 @@ use safefs::Root;
 use crate::scan::{Due, Scanner};
 use crate::{GroupError, GroupSink, Sink, Writers};
 
-/// Figures of a whole round.
+/// Statistics of a complete sync.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Round {
-    /// Its moment, by `CLOCK_BOOTTIME`.
+    /// The moment that the sync captured, by `CLOCK_BOOTTIME`.
     pub frozen_at: Millis,
-    /// The same by the clock that the writers see.
+    /// The same moment by the wall clock.
     pub moment: Timestamp,
-    /// The longest time that the writers stood still.
+    /// The longest time that the writers were frozen.
     pub pause: Millis,
     /// The longest time that they took to stop, which is part of the pause. A process that is
     /// waiting for the disk cannot be frozen.
     pub freeze_time: Millis,
-    /// Handed on.
+    /// The number of bytes sent.
     pub bytes: u64,
-    /// Of files that had to be read as a whole during the pause.
+    /// The size of the files that had to be read in full during the pause.
     pub whole_bytes: u64,
     pub files: usize,
     /// The names that had to be listed during the pause.
@@ -49,11 +50,11 @@ struct Pass<'a, 'b> {
 }
 
 impl Scanner {
-    /// Hands on all that the receiver lacks of the folder at one moment.
+    /// Sends everything that the receiver lacks of the directory, as it was at one moment.
     ///
     /// # Errors
-    /// `ResourceBusy` if no pass saw one moment; what was handed on counts for the next round.
-    /// `Unsupported` for a folder that cannot be copied.
+    /// `ResourceBusy` if no pass saw a single moment; the blocks sent so far count for the next
+    /// sync. `Unsupported` if the directory cannot be replicated.
     pub fn round(&mut self, writers: &mut dyn Writers, sink: &mut Sink<'_>) -> io::Result<Round> {
         let rounds =
             round_together(&mut [self], writers, &mut |_, id, at, bytes| sink(id, at, bytes))?;
@@ -89,7 +90,7 @@ pub fn round_together(
     Err(io::Error::new(io::ErrorKind::ResourceBusy, "it changes faster than it is copied").into())
 }
 
-/// The time for which a pass reads while the writers stand still; the rest it reads ahead.
+/// How long a pass may read while the writers are frozen. It reads the rest after thawing them.
 fn decide_patience_ms(before: Due, due: Due) -> u64 {
     match due.once {
         ..=PAUSE_BYTES => u64::MAX,
@@ -222,7 +223,7 @@ impl Pass<'_, '_> {
         Ok(())
     }
 
-    /// `true` if the writers stood still until now.
+    /// Returns `true` if the writers were frozen until now.
     fn thaw(&mut self) -> io::Result<bool> {
         let Some(since) = self.frozen_since.take() else { return Ok(false) };
         let stood_still = self.writers.thaw();
@@ -253,7 +254,7 @@ pub(crate) fn now() -> Millis {
     Millis::from_duration(clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::ZERO, Into::into))
 }
 
-/// More is read ahead while the writers run, as long as that leaves less each time.
+/// If more than this is due, it is read while the writers run, as long as each pass leaves less.
 const PAUSE_BYTES: u64 = 8 * 1024 * 1024;
 
 /// More names than this are listed while the writers run. They take about 20 ms.
@@ -271,10 +272,10 @@ const EARLY_PASSES: u32 = 2;
 
 const LISTINGS_AHEAD_MAX: u32 = 4;
 
-/// Of a disk that has to be read.
+/// The assumed read speed of a slow disk.
 const SLOW_BYTES_PER_MS: u64 = 128 * 1024;
 
-/// Memory for the blocks of one pause.
+/// The memory for blocks that are read during one pause.
 const HELD_BYTES_MAX: usize = 256 * 1024 * 1024;
 
 const PASSES_MAX: u32 = 16;

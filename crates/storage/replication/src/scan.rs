@@ -1,7 +1,8 @@
 //! Finds the blocks that a receiver lacks.
 //!
-//! The scanner remembers the hash of each block that it has handed on. The receiver has each block
-//! as its hash here says, and a block that may differ from its hash is due to be read again.
+//! The scanner remembers the hash of each block that it has sent, so its hashes describe what the
+//! receiver has. A block that may differ from its hash is *due*, which means that it has to be read
+//! again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, RandomState};
@@ -20,11 +21,12 @@ use crate::tree::Tree;
 use crate::walk::{Inode, Listing, Stamp};
 use crate::{BLOCK_BYTES, Changes, FOLDER_BYTES_MAX, Sink, Touched, Writers, bad};
 
-/// One folder, as one receiver has it.
+/// Tracks how one directory differs from one receiver's copy.
 #[derive(Debug)]
 pub struct Scanner {
     pub(crate) folder: PathBuf,
-    /// Secret from programs, which could else write a block with the hash of the last.
+    /// Containers must not learn this, or they could write a block that has the same hash as the
+    /// old one.
     pub(crate) seed: u64,
     pub(crate) listing: Listing,
     pub(crate) tree: Arc<Tree>,
@@ -34,7 +36,8 @@ pub struct Scanner {
     due: BTreeSet<u64>,
     /// Objects with blocks that the receiver has not confirmed.
     unconfirmed: BTreeSet<u64>,
-    /// Some writes since the last plan are unknown, so the times of files have to tell.
+    /// Some writes since the last plan were not reported, so file times have to show what has
+    /// changed.
     is_blind: bool,
     /// The writers report ranges.
     is_tracked: bool,
@@ -45,12 +48,12 @@ pub struct Scanner {
     pub(crate) wants_names: bool,
 }
 
-/// Ranges count blocks.
+/// The state of one regular file. Its ranges are in blocks.
 #[derive(Debug, Default)]
 pub(crate) struct Object {
     pub(crate) hashes: Vec<u64>,
     pub(crate) due: Vec<Range<usize>>,
-    /// Handed on since the receiver last confirmed.
+    /// Blocks that were sent since the receiver last confirmed a sync.
     unconfirmed: Vec<Range<usize>>,
     /// The file at the last plan.
     seen: Option<Seen>,
@@ -58,7 +61,7 @@ pub(crate) struct Object {
     pub(crate) matched: Option<Stamp>,
     was_written: bool,
     was_mapped: bool,
-    /// It will be due as a whole next time too.
+    /// The whole file will be due next time too.
     recurs: bool,
 }
 
@@ -81,7 +84,7 @@ pub(crate) struct Due {
 }
 
 impl Scanner {
-    /// For a receiver that has nothing.
+    /// Creates a scanner for a receiver that has nothing.
     #[must_use]
     pub fn new(folder: PathBuf) -> Self {
         Self {
@@ -112,14 +115,15 @@ impl Scanner {
         self.listing.bytes
     }
 
-    /// Begins again, with a receiver that tells what it has.
+    /// Starts over, for a receiver that will report what it has.
     pub(crate) fn reset(&mut self) {
         let missed = self.audit.missed.take();
         *self = Self { wants_names: self.wants_names, ..Self::new(self.folder.clone()) };
         self.audit.missed = missed;
     }
 
-    /// Takes the receiver's next hashes of an object; `told` counts all so far.
+    /// Records the receiver's next hashes of an object. `total` counts all hashes so far, to bound
+    /// the memory.
     pub(crate) fn learn(&mut self, object: u64, hashes: &[u64], told: &mut u64) -> io::Result<()> {
         *told += hashes.len() as u64 + 16;
         if *told > 2 * FOLDER_BYTES_MAX / BLOCK_BYTES {
@@ -130,7 +134,7 @@ impl Scanner {
         Ok(())
     }
 
-    /// Returns the blocks that were handed on since the last call.
+    /// Returns the blocks that were sent since the last call.
     pub(crate) fn confirm(&mut self) -> Vec<(u64, Vec<Range<usize>>)> {
         let take = |id| {
             let object = self.objects.get_mut(&id)?;
@@ -139,14 +143,14 @@ impl Scanner {
         std::mem::take(&mut self.unconfirmed).into_iter().filter_map(take).collect()
     }
 
-    /// Hands on again what was not confirmed: the receiver may have it or not.
+    /// Marks unconfirmed blocks to be sent again, because the receiver may or may not have them.
     pub(crate) fn take_back(&mut self) {
         for (id, ranges) in self.confirm() {
             ranges.into_iter().for_each(|range| self.send_again(id, range));
         }
     }
 
-    /// Has the next round hand on these blocks, whether or not they have changed.
+    /// Makes the next sync send these blocks, whether or not they have changed.
     pub(crate) fn send_again(&mut self, id: u64, range: Range<usize>) {
         let Some(object) = self.objects.get_mut(&id) else { return };
         let end = range.end.min(object.hashes.len());
@@ -244,8 +248,9 @@ impl Scanner {
         }
     }
 
-    /// Reads what is due, and hands on what differs; after each piece `sink` gets no bytes, as a
-    /// sign of progress. `false` if files have moved or shrunk since the listing; they stay due.
+    /// Reads the blocks that are due, and sends those that differ. After each piece, `sink` gets an
+    /// empty slice as a sign of progress. Returns `false` if files have moved or shrunk since the
+    /// listing; they stay due.
     pub(crate) fn read_due(&mut self, root: &Root, sink: &mut Sink<'_>) -> io::Result<bool> {
         let mut reader = Reader::new(self.seed);
         for id in self.due.clone() {
@@ -294,7 +299,7 @@ impl Scanner {
         Ok(())
     }
 
-    /// Reads every name and byte; `true` if the receiver has confirmed just these.
+    /// Reads every name and byte. Returns `true` if the receiver has confirmed exactly these.
     pub(crate) fn is_all_confirmed(
         &mut self,
         proceed: &dyn Fn() -> io::Result<()>,
@@ -342,7 +347,7 @@ impl Object {
         self.recurs = old.is_some() && (was_mapped || is_always_blind);
     }
 
-    /// Takes the hashes of the blocks from `first` on; returns the runs of those that differ.
+    /// Stores the hashes of the blocks from `first` on, and returns the runs of blocks that differ.
     fn update(&mut self, first: usize, hashes: &[u64]) -> Vec<Range<usize>> {
         let mut runs = Vec::new();
         for (block, hash) in (first..).zip(hashes) {

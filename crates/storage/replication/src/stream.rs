@@ -18,7 +18,8 @@ use crate::verify::Verification;
 use crate::walk::identity;
 use crate::{GroupError, Round, Scanner, Tree, Writers, bad, progress, round_together};
 
-/// It outlives its streams, so that a new stream can resume without reading everything.
+/// Sends one directory to a standby. It outlives its streams, so that a new stream can resume
+/// without reading everything.
 #[derive(Debug)]
 pub struct Sender {
     pub scanner: Scanner,
@@ -92,8 +93,8 @@ impl Sender {
         done(&frame)
     }
 
-    /// Returns when the holder has the round on its disk. After an error other than `ResourceBusy`
-    /// the stream is of no more use.
+    /// Returns once the standby has the sync on disk. After any error except `ResourceBusy`, the
+    /// stream is unusable.
     pub fn round<L: Read + Write>(
         &mut self,
         link: &mut L,
@@ -102,8 +103,8 @@ impl Sender {
         Ok(sync_together(&mut [self], &mut [link], writers)?[0])
     }
 
-    /// Reads the whole folder; `true` if the holder has confirmed every name and byte of it. An
-    /// error of `proceed` ends the work.
+    /// Reads the whole directory, and returns `true` if the standby has confirmed every name and
+    /// byte of it. An error from `proceed` aborts the work.
     pub fn has_sent_all(&mut self, proceed: &dyn Fn() -> io::Result<()>) -> io::Result<bool> {
         Ok(self.is_confirmed && self.scanner.is_all_confirmed(proceed)?)
     }
@@ -189,7 +190,7 @@ fn await_all<L: Read>(links: &mut [&mut L]) -> Result<(), GroupError> {
     Ok(())
 }
 
-/// Blocks of zeros travel as a number, and become holes.
+/// Sends blocks of zeros as a length, and the standby makes holes of them.
 fn send(link: &mut dyn Write, object: u64, mut offset: u64, mut rest: &[u8]) -> io::Result<()> {
     let is_zero = |block: &[u8]| *block == [0; BLOCK];
     while let Some(is_hole) = rest.chunks(BLOCK).next().map(is_zero) {

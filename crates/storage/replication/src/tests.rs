@@ -1,4 +1,5 @@
-//! Generated changes and faults: a copy is always the folder of its last committed round.
+//! Property tests with generated changes and crashes. A copy must always equal the directory at its
+//! last committed sync.
 
 mod listing;
 mod standby;
@@ -14,7 +15,7 @@ use proptest::test_runner::RngSeed;
 use super::frame::{Frame, Head};
 use super::*;
 
-/// Writers that tell their ranges, if they have a list for them.
+/// Writers that report their ranges if they have a map for them.
 struct Told(Option<BTreeMap<u64, Vec<Range<u64>>>>);
 
 impl Writers for Told {

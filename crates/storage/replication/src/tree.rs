@@ -1,8 +1,7 @@
-//! Everything of a folder but the contents of its files.
+//! The names and metadata of a directory, and the code that builds a directory from them.
 //!
-//! Owns: its form, and making a folder of it. Does not know: where it comes from.
-//! Invariant: nothing is made outside the new folder: each entry is a new name in a directory that
-//! an earlier entry has made.
+//! Trees come from other nodes and from backups, so they are not trusted. Each entry must be a new
+//! name in a directory that an earlier entry created, which keeps a build inside its destination.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -20,14 +19,14 @@ use safefs::{PATH_BYTES_MAX, Root};
 use crate::bad;
 use crate::error::about;
 
-/// The root first, each directory before its entries, and those in the order of their names.
+/// The root comes first, and each directory comes before its entries, which are sorted by name.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Tree {
     #[prost(message, repeated, tag = "1")]
     pub entries: Vec<Entry>,
 }
 
-/// One name.
+/// One name in a directory, with the metadata of its inode.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Entry {
     /// Index of its directory.
@@ -61,7 +60,6 @@ pub struct Entry {
     pub attributes: Vec<Attribute>,
 }
 
-/// An extended attribute.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Attribute {
     #[prost(bytes = "vec", tag = "1")]
@@ -105,7 +103,7 @@ impl Entry {
         }
     }
 
-    /// The owner first: its change takes away setuid and capabilities.
+    /// Sets the owner first, because changing it clears the setuid bit and capabilities.
     pub(crate) fn dress(&self, fd: &OwnedFd) -> io::Result<()> {
         safefs::set_owner(fd, self.uid, self.gid)?;
         if self.is_file() {
@@ -121,7 +119,7 @@ impl Entry {
 }
 
 impl Tree {
-    /// Refuses a tree that no folder can have.
+    /// Rejects a tree that no real directory could have.
     pub fn check(&self) -> io::Result<()> {
         if !self.entries.first().is_some_and(Entry::is_dir) {
             return Err(bad("a tree without a root"));
@@ -166,7 +164,8 @@ impl Tree {
         self.entries.first().map(|root| root.object)
     }
 
-    /// Makes the folder `dest` of hard links to the files in `objects`, which are synced already.
+    /// Builds the directory `dest` from hard links to the files in `objects`, which must be on disk
+    /// already.
     pub fn build(&self, objects: &Path, dest: &Path) -> io::Result<()> {
         self.check()?;
         fs::create_dir(dest).map_err(about(dest))?;
@@ -217,7 +216,7 @@ fn remove_attributes(fd: &OwnedFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Syncs files of one file system.
+/// Flushes files that are all on one file system.
 pub(crate) fn sync(paths: &[PathBuf]) -> io::Result<()> {
     if paths.len() > SINGLE_SYNCS_MAX {
         return Ok(nix::unistd::syncfs(File::open(&paths[0])?)?);
@@ -225,5 +224,5 @@ pub(crate) fn sync(paths: &[PathBuf]) -> io::Result<()> {
     paths.iter().try_for_each(|path| File::open(path)?.sync_all())
 }
 
-/// Beyond it one sync of the file system is faster, though that waits for others' writes too.
+/// For more files than this, one `syncfs` is faster, although it waits for unrelated writes too.
 const SINGLE_SYNCS_MAX: usize = 128;

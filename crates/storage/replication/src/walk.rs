@@ -63,7 +63,7 @@ pub(crate) struct Inode {
 pub(crate) struct Stamp {
     changed: (i64, i64),
     born: Option<SystemTime>,
-    /// Times are coarse: so shortly after a change another may leave them as they are.
+    /// File times are coarse, so a second change shortly after this one may leave them as they are.
     was_just_changed: bool,
     was_just_born: bool,
 }
@@ -519,11 +519,12 @@ const DIRECTORY: OFlag = OFlag::O_RDONLY.union(OFlag::O_DIRECTORY);
 
 pub(crate) const ENTRIES_MAX: usize = 2_000_000;
 
-/// Leaves room within the kernel's 4096 for the place where the folder is made again.
+/// Leaves room within the kernel's limit of 4096 for the path where the directory is rebuilt.
 const PATH_BYTES_MAX: usize = 3_800;
 
 /// Two steps of the kernel's coarse clock at its slowest.
 const TICK: Duration = Duration::from_millis(20);
 
-/// A time further ahead is of a clock that was set back, and not of a change during the walk.
+/// A time further ahead than this means that the clock was set back, not that the file changed
+/// during the walk.
 const WALK_MAX: Duration = Duration::from_secs(60);

@@ -1,4 +1,5 @@
-//! First homes, refusals and the conditions of a failover. Whole runs are the simulation's.
+//! Tests single decisions: the first primary, rejected requests, and the conditions for a failover.
+//! The simulation covers whole scenarios.
 
 #![allow(clippy::unwrap_used)] // helpers of tests, outside a test function
 
@@ -100,7 +101,7 @@ impl Scene {
         panic!("the decisions do not end");
     }
 
-    /// Node c has a whole copy.
+    /// Node c has a complete copy.
     fn copied() -> Self {
         let mut scene = Self::new("service db replicas=1", "copies=1");
         scene.settle();
@@ -113,7 +114,8 @@ impl Scene {
         scene
     }
 
-    /// The home of a copied volume has been silent for so long, and the copy is that old.
+    /// The primary of a replicated volume has been silent for `silence`, and the copy's age is
+    /// `age`.
     fn stranded(silence: u64, age: u64) -> Self {
         let mut scene = Self::copied();
         scene.monotonic.0 += silence;

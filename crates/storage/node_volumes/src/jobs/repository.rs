@@ -13,7 +13,7 @@ use types::{ErrorCode, Fault, Volume};
 
 use crate::blocking;
 
-/// A share that does not respond would block the request for ever.
+/// Limits the whole listing, which may take many requests.
 const LIST_LIMIT: Duration = Duration::from_secs(300);
 
 pub async fn list_backups(volume: Volume, keys: Option<BackupKeys>) -> Result<Snapshots, Fault> {
