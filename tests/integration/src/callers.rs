@@ -1,9 +1,8 @@
-//! Callers that mean no good: silent, slow, talking garbage, half through a handshake.
+//! Misbehaving clients for testing a daemon's limits: silent, slow, sending garbage, or stopping
+//! halfway through a handshake.
 //!
-//! Owns: their connections, from inside a host's network namespace or to a socket in the file
-//! system. Does not know: what a daemon should do about them.
-//! Invariant: they end when dropped, all of them, and hold nothing of the daemon that they did not
-//! get by connecting.
+//! They connect from inside a test host's network namespace or to a Unix socket, and disconnect
+//! when they are dropped.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -23,7 +22,7 @@ use tower::Service;
 
 use crate::host::Host;
 
-/// Where callers go.
+/// Where the clients connect to.
 #[derive(Debug, Clone)]
 pub enum Target {
     /// A port, reached from inside the network namespace at this path.
@@ -74,11 +73,11 @@ impl Target {
     }
 }
 
-/// A connection of either kind.
+/// A TCP or Unix connection.
 trait Line: Read + Write + Send {}
 impl<T: Read + Write + Send> Line for T {}
 
-/// Some callers at work until this is dropped.
+/// A group of clients that run until this is dropped.
 pub struct Callers {
     end: Arc<AtomicBool>,
     work: Option<JoinHandle<Result<()>>>,
@@ -112,7 +111,7 @@ impl Callers {
         }))
     }
 
-    /// They say `words`, a byte a second, and begin anew when they are hung up on.
+    /// They send `words` at one byte per second, and reconnect when they are disconnected.
     #[must_use]
     pub fn slow(target: &Target, count: usize, words: &[u8]) -> Self {
         let (of, words, ended) = (target.clone(), words.to_vec(), Arc::new(AtomicBool::new(false)));
@@ -171,7 +170,7 @@ impl Callers {
         }
     }
 
-    /// They send noise, wait for the end of the connection, and come again.
+    /// They send random bytes, wait until the connection closes, and connect again.
     #[must_use]
     pub fn noisy(target: &Target, count: usize, head: &[u8]) -> Vec<Self> {
         (0..count).map(|seed| Self::noise(target, head, seed as u64 + 1)).collect()

@@ -1,10 +1,7 @@
-//! What passes between hosts, seen on every port of the switch.
+//! Captures the traffic on every port of the lab's switch, counts encrypted and cleartext
+//! datagrams, and searches for marker words.
 //!
-//! Owns: a packet socket in the switch's namespace, counting clear and encrypted datagrams, looking
-//! for words.
-//! Does not know: which of them should be there.
-//! Invariant: it hears everything from when it was made until it is dropped: when the kernel says
-//! that it was too slow, that is an error.
+//! A capture must see every frame, so it is an error if the kernel reports that any were dropped.
 
 use std::collections::BTreeMap;
 use std::io::IoSliceMut;
@@ -25,7 +22,7 @@ use nix::sys::time::{TimeVal, TimeValLike};
 use crate::lab::Lab;
 use crate::traffic::in_namespace;
 
-/// An ear on the switch.
+/// A packet capture on the switch.
 pub struct Capture {
     stop: Arc<AtomicBool>,
     state: Arc<Mutex<State>>,
@@ -194,5 +191,6 @@ const FRAME_MAX: usize = 70_000;
 const BUFFER: usize = 256 << 20;
 const POLL: Duration = Duration::from_millis(20);
 const SETTLE_MAX: Duration = Duration::from_secs(30);
-/// Bytes of a frame that may be a question with a word; to look through all would take too long.
+/// Only frames up to this size are searched for words, because searching all of them would be too
+/// slow.
 const QUESTION_MAX: usize = 500;

@@ -1,8 +1,7 @@
-//! Removing what a test leaves: processes, cgroups, mounts, namespaces.
+//! Removes what a test leaves behind: processes, cgroups, mounts and namespaces.
 //!
-//! Owns: finding them by the folder of the test, which stands in command lines and mounts.
-//! Does not know: which test it was.
-//! Invariant: nothing is touched that does not carry the folder's or the namespace's name.
+//! They are found by the test's directory or namespace name, which appears in command lines and
+//! mount paths. Nothing else is touched.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,7 +14,8 @@ use nix::unistd::Pid;
 use crate::command::tool;
 use crate::wait::{SHORT, wait_until};
 
-/// Kills the processes and unmounts the mounts of `folder`; gives up on nothing.
+/// Kills the processes and unmounts the mounts that belong to the directory. It continues after
+/// errors.
 pub(crate) fn everything_below(folder: &Path) {
     let mut cgroups = BTreeSet::new();
     let ended = wait_until("the end of all processes", SHORT, || {

@@ -1,8 +1,4 @@
-//! Running programs and reading what they print.
-//!
-//! Owns: time limits of child processes and the text of their failures.
-//! Does not know: hosts.
-//! Invariant: no program runs longer than its limit.
+//! Runs programs with a timeout, and captures their output.
 
 use std::io::Read;
 use std::process::{Command, Stdio};
@@ -11,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
-/// How a program ended.
+/// The exit code and the output of a program.
 #[derive(Debug, Clone)]
 pub struct Answer {
     pub code: i32,
@@ -96,7 +92,7 @@ pub(crate) fn run(command: &mut Command, limit: Duration) -> Result<Answer> {
     }
 }
 
-/// Reads on a thread of its own, so that a full pipe stops nobody.
+/// Reads on a separate thread, so that a full pipe cannot block the program.
 fn drain(mut from: impl Read + Send + 'static) -> std::thread::JoinHandle<String> {
     std::thread::spawn(move || {
         let mut bytes = Vec::new();

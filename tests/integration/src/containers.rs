@@ -1,8 +1,7 @@
-//! What really runs on hosts, seen from outside: processes in the control groups of tasks.
+//! Observes which tasks really run on a host, by looking at the processes in their cgroups.
 //!
-//! Owns: listing them, and writing down over time which tasks ran where.
-//! Does not know: what the cluster says about it; a test compares the two.
-//! Invariant: nothing is asked of a daemon, so that one that hangs or lies hides nothing.
+//! It never asks a daemon, so a daemon that hangs or reports wrongly cannot hide anything. Tests
+//! compare the result with what the cluster reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -61,7 +60,7 @@ fn has_process(group: &Path) -> Result<bool> {
     Ok(false)
 }
 
-/// The folders in a folder; none when it is gone.
+/// Returns nothing if the directory is gone.
 fn folders(path: &Path) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     let entries = still_there(fs::read_dir(path)).with_context(|| path.display().to_string())?;
@@ -136,7 +135,7 @@ pub fn watched<T>(hosts: &[Host], act: impl FnOnce() -> Result<T>) -> Result<(Ve
     Ok((samples, acted?))
 }
 
-/// Shorter than anything starts and stops.
+/// Shorter than the life of any container.
 const PERIOD: Duration = Duration::from_millis(20);
 const TASK_ID_CHARACTERS: usize = 25;
 /// Error number (ENODEV) from reading a file of a cgroup that was just removed.

@@ -1,8 +1,7 @@
-//! Clusters by stage: booted, joined, running a service.
+//! Sets up test clusters in stages: booted, joined, and running a service. It also parses the CLI's
+//! lists.
 //!
-//! Owns: the steps from hosts to a service that runs, and reading what `shoal` lists.
-//! Does not know: what a test breaks afterwards.
-//! Invariant: a fixture returns when what it promises is there, not before.
+//! Each function returns only once the cluster has reached that stage.
 
 use std::collections::BTreeMap;
 use std::process::Command;

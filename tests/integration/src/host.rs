@@ -1,8 +1,8 @@
-//! One host: its namespace, its daemon, and what can be done to them.
+//! One test host: a network namespace with a daemon that keeps all its files in the host's
+//! directory.
 //!
-//! Owns: starting and ending the daemon, running `shoal` against it, cutting its link.
-//! Does not know: the other hosts.
-//! Invariant: the daemon runs in the host's network namespace and keeps everything in its folder.
+//! Tests can start, stop, kill and suspend the daemon, run `shoal` against it, and cut the host's
+//! link.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -129,13 +129,13 @@ impl Host {
         Ok(())
     }
 
-    /// The next start puts these words before the daemon's command line.
+    /// The next start runs the daemon under this command.
     pub fn start_under(&self, words: &[&str]) {
         let words = words.iter().map(|word| (*word).to_owned()).collect();
         *self.prefix.lock().unwrap_or_else(PoisonError::into_inner) = words;
     }
 
-    /// The next start is with a clock that is off by `offset`, such as `+2h`.
+    /// The next start uses a clock with this offset, such as `+2h`.
     pub fn start_off_by(&self, offset: &str) {
         // The command `faketime` would stay above the daemon. It also refuses to start when a
         // killed process of the same pid has left its semaphore; the library does not.
@@ -143,13 +143,13 @@ impl Host {
         self.start_under(&["env", library, &format!("FAKETIME={offset}")]);
     }
 
-    /// The next start has these options, too.
+    /// The next start adds these options.
     pub fn start_with(&self, options: &[&str]) {
         let options = options.iter().map(|word| (*word).to_owned()).collect();
         *self.options.lock().unwrap_or_else(PoisonError::into_inner) = options;
     }
 
-    /// The next start, and whatever asks this host from then on, is of this program.
+    /// The next start, and all commands for this host from then on, use this program.
     pub fn start_build(&self, program: PathBuf) {
         *self.build.lock().unwrap_or_else(PoisonError::into_inner) = Some(program);
     }
@@ -420,5 +420,5 @@ pub struct Usage {
 
 /// A command that waits for a service may take as long as the longest wait of a test.
 const COMMAND_LIMIT: Duration = Duration::from_secs(180);
-/// Raft and HTTP tell each of their steps, thousands a second.
+/// At debug level, Raft and HTTP would log thousands of lines a second.
 const LOG_LEVEL: &str = "debug,openraft=warn,h2=info,hyper_util=info,tower=info,rustls=info";

@@ -1,7 +1,4 @@
-//! Images made of files of this machine.
-//!
-//! Owns: the form of an OCI layout. Does not know: registries.
-//! Invariant: what is written is a whole image, whose digests are right.
+//! Builds OCI image layouts from files on this machine.
 
 use std::fs;
 use std::path::Path;

@@ -1,8 +1,8 @@
-//! Hosts and the network between them.
+//! A lab is a set of test hosts in network namespaces, connected by a bridge in a namespace of its
+//! own.
 //!
-//! Owns: namespaces, a bridge in one of its own, links, addresses, the folder of a test.
-//! Does not know: clusters.
-//! Invariant: dropping it stops what runs on its hosts and removes everything.
+//! Dropping it stops everything that runs on its hosts, and removes all of its files and
+//! namespaces.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -15,7 +15,7 @@ use crate::command::tool;
 use crate::host::Host;
 use crate::turns::{Place, beside_others};
 
-/// Some hosts on one network.
+/// A set of hosts on one network.
 pub struct Lab {
     switch: String,
     hosts: Vec<Host>,
@@ -96,7 +96,7 @@ impl Lab {
         Ok(())
     }
 
-    /// The namespace of what lies between the hosts.
+    /// The namespace of the bridge that connects the hosts.
     pub(crate) fn switch_netns(&self) -> PathBuf {
         Path::new("/run/netns").join(&self.switch)
     }
@@ -118,7 +118,7 @@ impl Lab {
         self.folder.path()
     }
 
-    /// Copies the hosts' logs to where they outlive the test, and prints what they warn of.
+    /// Copies the hosts' logs to a place that outlives the test, and prints their warnings.
     fn keep_logs(&self) {
         let test = std::thread::current().name().unwrap_or("test").replace("::", "-");
         let folder = std::env::current_exe().ok().and_then(|own| {

@@ -1,9 +1,7 @@
-//! What a service must not leave behind on a host.
+//! Checks that a removed service leaves no processes, mounts, links, layers or cgroups on a host.
 //!
-//! Owns: counting processes, mounts, links and layers, and finding cgroups.
-//! Does not know: services.
-//! Invariant: what is there before the first task is the measure, so a bridge that the daemon keeps
-//! is not taken for a leftover.
+//! The baseline is what exists before the first task, so a bridge that the daemon keeps doesn't
+//! count as a leftover.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

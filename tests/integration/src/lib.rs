@@ -1,10 +1,8 @@
-//! Test hosts for the integration tests: real binaries in network namespaces.
+//! The harness for integration tests, which run real binaries on hosts made of network namespaces.
 //!
-//! Owns: making hosts and a network between them, starting daemons, breaking things, waiting, and
-//! removing everything again, also when a test fails.
-//! Does not know: the code of the daemon; it runs `shoal` as a user does and reads what it prints.
-//! Invariant: every name that is made carries the number of this process, so that test runs beside
-//! each other do not meet.
+//! It starts daemons, injects faults, waits for conditions, and cleans up even if a test fails. It
+//! uses `shoal` only through the command line, as a user does. Every name that it creates includes
+//! the process ID, so test runs can share a machine.
 
 mod callers;
 mod capture;

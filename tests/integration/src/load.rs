@@ -1,8 +1,5 @@
-//! A steady stream of numbered datagrams from one container to another.
-//!
-//! Owns: its rate, and which of them arrived. Does not know: what happens to the network meanwhile.
-//! Invariant: each number is sent once and counted once, however often it arrives; it goes on until
-//! it is ended.
+//! Sends a steady stream of numbered datagrams between two containers, and counts which ones
+//! arrive. A duplicate counts only once.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, UdpSocket};
@@ -17,7 +14,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 
 use crate::traffic::in_namespace;
 
-/// The stream, while it goes on.
+/// A running stream.
 pub struct Load {
     stop: Arc<AtomicBool>,
     sent: Arc<AtomicU64>,

@@ -1,9 +1,8 @@
-//! A database under load whose host is lost, or whose volume is moved.
+//! Runs a database under load while its host is lost or its volume moves, and checks which
+//! transactions survive.
 //!
-//! Owns: the clients, the times of their transactions, and the comparison with what is left.
-//! Does not know: how data is copied.
-//! Invariant: each host has a client of its own all the time, so that two databases that take
-//! writes at once are both seen, also behind a cut link.
+//! Every host has its own client the whole time. If two databases ever accept writes at once, both
+//! are seen, even behind a cut link.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -301,8 +300,8 @@ impl<'a> Bank<'a> {
         own.filter_map(|one| one.confirmed).max().unwrap_or_default()
     }
 
-    /// Of what other hosts took, `host` must have all that was confirmed before `moment`, and
-    /// nothing that began after it.
+    /// Of the transactions on other hosts, `host` must have all that were confirmed before
+    /// `moment`, and none that began after it.
     fn check(&mut self, host: &Host, moment: Option<Duration>) -> Result<()> {
         let all = self.shared.transactions().clone();
         let (_, mut client) = postgres::find([host].into_iter())?;

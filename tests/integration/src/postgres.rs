@@ -1,7 +1,7 @@
-//! This machine's PostgreSQL as the service `db`, with its data in the volume `data`.
+//! Runs this machine's PostgreSQL as the service `db`, with its data in the volume `data`, and
+//! provides a minimal client for it.
 //!
-//! Owns: the image around the machine's `/usr`, and a client for simple queries.
-//! Does not know: what is asked. Invariant: a client reaches the database of one host only.
+//! The image is a shell around the machine's `/usr`. A client connects to one host only.
 
 use std::fs;
 use std::io::{BufReader, Read, Write};

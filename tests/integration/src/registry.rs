@@ -1,7 +1,5 @@
-//! Registries of the package `docker-registry`, on the loopback.
-//!
-//! Owns: their processes and files. Does not know: what images are for.
-//! Invariant: all processes of one registry serve the same files, and end with it.
+//! Runs `docker-registry` on the loopback interface of each test host. All processes of one
+//! registry serve the same files.
 
 use std::fs;
 use std::net::{TcpListener, TcpStream};

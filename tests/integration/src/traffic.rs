@@ -1,8 +1,8 @@
-//! What clients and servers see of each other: connections made inside network namespaces.
+//! Makes connections from inside network namespaces: to `whoami` over TCP and UDP, and to a
+//! container's DNS resolver.
 //!
-//! Owns: running code in a namespace, asking `whoami` over TCP and UDP, asking a container's
-//! resolver. Does not know: what should be seen.
-//! Invariant: code in a namespace runs in a thread of its own, which ends with it.
+//! Code that enters a namespace runs on a thread of its own, so the test's thread stays where it
+//! is.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read, Write};
@@ -224,5 +224,5 @@ impl Lab {
 }
 
 const CONNECTIONS: u64 = 20_000;
-/// Longer than a retransmitted SYN, shorter than a test's patience.
+/// Longer than a SYN retransmission, and shorter than a test's deadline.
 const LIMIT: Duration = Duration::from_secs(3);

@@ -1,17 +1,16 @@
-//! Which tests run side by side: all, but for those that need the cores for themselves.
+//! Lets tests run in parallel, except for those that need the whole machine.
 //!
-//! Owns: counting the labs that there are. Does not know: why a test wants to be alone.
-//! Invariant: whoever waits to be alone is not overtaken for ever, as no new lab begins meanwhile.
+//! Once a test waits to run alone, no new lab starts, so it cannot starve.
 
 use std::cell::Cell;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-/// A lab's place beside others.
+/// Held by a lab that runs alongside others.
 pub(crate) struct Place {
     counted: bool,
 }
 
-/// The time in which this test has the machine for itself. Its labs are made after it.
+/// While it is held, this test has the machine to itself. Create its labs afterwards.
 pub struct Alone(());
 
 struct Turns {

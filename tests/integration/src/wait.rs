@@ -1,7 +1,5 @@
-//! Waiting for what must become true, with a deadline.
-//!
-//! Owns: the only sleep of the tests. Does not know: what is waited for.
-//! Invariant: a wait that ends in vain says what it waited for and what it saw last.
+//! Polls for a condition until a deadline. A wait that times out reports what it was waiting for
+//! and what it saw last.
 
 use std::time::{Duration, Instant};
 
@@ -48,7 +46,7 @@ pub fn wait_until(
     wait_for(what, deadline, || Ok(look()?.then_some(())))
 }
 
-/// Between two looks, three times as long as one took: most start a program, and what is waited for
-/// needs the cores.
+/// The pause between two polls is three times as long as a poll took. Most polls start a program,
+/// and the cluster needs the CPU too.
 const PERIOD_MIN: Duration = Duration::from_millis(100);
 const PERIOD_MAX: Duration = Duration::from_secs(1);

@@ -1,7 +1,6 @@
-//! A cluster of an earlier release becomes one of this release, node by node; and the way back.
+//! Upgrades a cluster from an earlier release node by node, and tests going back.
 //!
-//! Owns: what must hold at each step. Does not know: how that release is built;
-//! `tests/upgrade/run` names it with `SHOAL_BIN`, and this one with `SHOAL_NEW_BIN`.
+//! `tests/upgrade/run` builds both releases, and passes them in `SHOAL_BIN` and `SHOAL_NEW_BIN`.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;

@@ -1,8 +1,6 @@
-//! The longest answers of Docker's API: all services, and all tasks.
+//! Measures the largest responses of the Docker API: the lists of all services and all tasks.
 //!
-//! Owns: the services that fill both clusters, and reading their lists.
-//! Does not know: how a daemon answers.
-//! Invariant: both daemons hold the same services, and are asked the same way, on their sockets.
+//! Shoal and Docker get the same services, and the same client queries both on their sockets.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,23 +19,23 @@ use crate::docker::Docker;
 use crate::figure::{Figure, MEBI, median};
 
 const SERVICES: usize = 10_000;
-/// As many as Docker answers in its message of at most 32 MiB (`defaultRecvSizeForListResponse`).
+/// As many as fit into Docker's response, which is limited to 32 MiB
+/// (`defaultRecvSizeForListResponse`).
 const REPLICAS: usize = 2;
-/// Of ours alone, with the tasks before.
+/// The total for the run without Docker, including the tasks created before.
 const TASKS: usize = 100_000;
-/// Services that bring them.
+/// The number of services that add those tasks.
 const LARGE: usize = 8;
 const CALLERS: usize = 16;
-/// For all tasks to be made.
+/// For all tasks to be created.
 const LIMIT: Duration = Duration::from_secs(600);
 
-/// A daemon that is asked.
 struct AskedDaemon {
     socket: PathBuf,
     pid: u32,
 }
 
-/// A list as it was read.
+/// The cost of reading one list.
 #[derive(Clone, Copy)]
 struct Read {
     ms: f64,
@@ -104,7 +102,7 @@ impl AskedDaemon {
         Ok(Line::open(stream).await?)
     }
 
-    /// Services whose tasks are made, and wait: no node is as they want it.
+    /// Creates services whose tasks stay pending, because no node meets their constraints.
     async fn fill(&self, name: &str, services: usize, replicas: usize) -> Result<()> {
         let before = self.tasks().await?;
         let create = |caller: usize| async move {

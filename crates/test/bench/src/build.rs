@@ -1,7 +1,6 @@
-//! Builds by the command line, beside dockerd with BuildKit and buildah.
+//! Measures image builds from the command line, compared with dockerd's BuildKit and with buildah.
 //!
-//! Owns: the cases. Does not know: how an engine is set up.
-//! Invariant: times of the server alone are read off the stamps in its progress.
+//! The times for the server alone come from the timestamps in its progress events.
 
 use std::fs;
 use std::io::Read;
@@ -141,7 +140,7 @@ fn span_ms(events: &[Event], words: &str) -> Result<f64> {
     Ok((last - first) as f64 / 1e6)
 }
 
-/// Megabytes that leave the building node until the image runs on six.
+/// The megabytes that leave the building node until the image runs on six nodes.
 fn spread() -> Result<f64> {
     let lab = joined(1, 5)?;
     let (builder, dir) = (lab.host(1), lab.folder().join("context"));

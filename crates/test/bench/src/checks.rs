@@ -1,7 +1,6 @@
-//! What health checks cost a node, and the processes that make them.
+//! Measures the CPU time and memory of health checks, compared with `runc exec`.
 //!
-//! Owns: reading the time and memory of processes. Does not know: what a check finds out.
-//! Invariant: the check's own program counts on both sides.
+//! The check's own process is counted on both sides.
 
 use std::time::{Duration, Instant};
 
@@ -91,7 +90,7 @@ async fn shims(runtime: &ContainerRuntime) -> Result<Vec<u32>> {
     Ok(shims)
 }
 
-/// Bytes, with its share of what it has in common with others.
+/// In bytes, including the process's share of shared pages.
 fn own_memory(pid: u32) -> Result<f64> {
     let rollup = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup"))?;
     let line = rollup.lines().find_map(|line| line.strip_prefix("Pss:"));

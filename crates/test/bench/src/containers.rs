@@ -1,7 +1,6 @@
-//! How long a container takes to start, and a program to join one, beside runc.
+//! Measures how long it takes to start a container and to exec into one, compared with runc.
 //!
-//! Owns: a runtime and a bundle with the same files. Does not know: clusters.
-//! Invariant: both run the same program, one after the other, in turns.
+//! Both run the same program from the same files, taking turns.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -143,7 +142,7 @@ async fn load(runtime: &ContainerRuntime, dir: &Path) -> Result<()> {
     anyhow::bail!("the image was not loaded")
 }
 
-/// Network map of the OCI bundle that runc runs.
+/// The OCI bundle that runc runs.
 pub(crate) struct Bundle(PathBuf);
 
 impl Bundle {

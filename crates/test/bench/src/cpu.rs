@@ -1,7 +1,4 @@
-//! CPU time of other processes.
-//!
-//! Owns: reading it. Does not know: what they do.
-//! Invariant: the kernel's time in their name counts too.
+//! Reads the CPU time of other processes, including their time in the kernel.
 
 use anyhow::{Context, Result};
 
@@ -15,7 +12,7 @@ pub(crate) fn cpu_ms(pid: u32) -> Result<f64> {
     Ok(ticks.sum::<Result<f64, _>>()? * 1e3 / TICKS_PER_SECOND)
 }
 
-/// Of those alone that this process has waited for.
+/// The CPU time of the children that this process has waited for.
 pub(crate) fn children_ms() -> Result<f64> {
     use nix::sys::resource::{UsageWho, getrusage};
     let usage = getrusage(UsageWho::RUSAGE_CHILDREN)?;

@@ -1,9 +1,8 @@
-//! From `service create` to all replicas running, on one host with the programs as users have them.
+//! Measures the time from `service create` until all replicas run, on one host, compared with
+//! Docker Swarm. It also measures the memory of the daemon and the shims.
 //!
-//! Owns: the cluster of one host that is measured, and what its daemon and shims use meanwhile.
-//! Does not know: the peer beyond that it creates services too.
-//! Invariant: ours and the peer's are timed by the same stopwatch: the command line program
-//! creates, and is asked again and again until it lists as many running tasks as were wanted.
+//! Both are timed in the same way: the CLI creates the service, and is polled until it lists all
+//! tasks as running.
 
 use std::fs;
 use std::path::Path;
@@ -21,9 +20,9 @@ const SIZES: [usize; 2] = [1, 50];
 const STARTS: usize = 20;
 /// Nothing that is measured may take longer.
 const LIMIT: Duration = Duration::from_secs(120);
-/// Between two looks; what a look costs is part of both sides.
+/// The cost of polling counts on both sides.
 const PERIOD: Duration = Duration::from_millis(5);
-/// A daemon that has just begun still gives memory back.
+/// A daemon that has just started is still releasing memory.
 const IDLE: Duration = Duration::from_secs(10);
 
 /// Something that creates services of one image and lists them.
@@ -154,7 +153,7 @@ pub fn seconds_of_day(line: &str) -> Result<f64> {
     Ok(hours * 3_600.0 + minutes * 60.0 + seconds)
 }
 
-/// The share of memory of what stands between one container and the daemon, among fifty.
+/// The memory of the processes between the daemon and one container, when fifty are running.
 fn shims(ours: &Ours<'_>, docker: Option<&Docker>) -> Result<Figure> {
     let count = SIZES[1];
     let measured = |swarm: &dyn Swarm, folder: &Path, word: &str| {

@@ -1,11 +1,9 @@
-//! Names: what a full network map costs the resolver, and how many questions it answers how fast.
+//! Measures DNS throughput and latency in a container, and what a large network map costs the
+//! resolver.
 //!
-//! Owns: a container whose names netd serves, one of docker's on a network of its own, and the
-//! questions that are sent to both.
-//! Does not know: the resolver's code. Invariant: ours and the peer's are asked by the same code,
-//! through the rules that lead 127.0.0.11:53 to the resolver, and each runs on one processor.
-//!
-//! Both ends go before other work where that is allowed, so that it is not measured too.
+//! The same client queries Shoal's and Docker's resolvers through 127.0.0.11:53, and each resolver
+//! is pinned to one CPU. Where it is permitted, both ends get a higher priority, so that other work
+//! doesn't affect the result.
 
 mod asker;
 
@@ -76,7 +74,7 @@ fn percentile(times: &[u64], percent: usize) -> f64 {
     times[(times.len() - 1) * percent / 100] as f64 / 1e3
 }
 
-/// A host with one container, and the process that answers it.
+/// A host with one container, and the process that answers its queries.
 struct Ours {
     host: Host,
     client: Client,
@@ -199,7 +197,7 @@ fn endpoint(number: u32, task: u32) -> EndpointPart {
     }
 }
 
-/// A task is gone and another one stands in its place.
+/// Replaces one task with another.
 fn swap(number: u32) -> NetworkMapUpdate {
     let gone = endpoint(number, number);
     NetworkMapUpdate {
@@ -209,7 +207,7 @@ fn swap(number: u32) -> NetworkMapUpdate {
     }
 }
 
-/// A container of docker's, on a network that names are answered on.
+/// A Docker container on a network that has DNS.
 struct Peer {
     namespace: File,
     _docker: Docker,
@@ -234,7 +232,7 @@ impl Peer {
     }
 }
 
-/// Keeps all threads of a process on one core, before other work there.
+/// Pins all threads of a process to one core, and raises their priority.
 fn confine(pid: u32, core: usize) -> Result<()> {
     let (text, core) = (pid.to_string(), core.to_string());
     let status = Command::new("taskset").args(["-a", "-c", "-p", &core, &text]).output()?.status;
@@ -247,15 +245,14 @@ fn confine(pid: u32, core: usize) -> Result<()> {
     Ok(())
 }
 
-/// Before other work; where that is not allowed the figures are of a machine with its other work.
-/// Not with real-time priority: a Go program that has it can keep others from what it waits for.
+/// Does nothing if that is not permitted. It avoids real-time priority, with which a Go program can
+/// starve the threads that it is waiting for.
 fn prefer(thread: &str) {
     // Where each session is a group of its own, the group's place is what counts among others.
     drop(fs::write(format!("/proc/{thread}/autogroup"), "-20"));
     drop(Command::new("renice").args(["-n", "-20", "-p", thread]).output());
 }
 
-/// MiB of memory that a process has.
 fn resident(pid: u32) -> Result<f64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find(|line| line.starts_with("VmRSS:"));
@@ -275,7 +272,7 @@ const TASKS: u32 = 10;
 /// Names that are asked for in turn.
 const NAMES: u32 = 1_000;
 const SWAPS: u32 = 1_000;
-/// Odd: different numbers stay different.
+/// It is odd, so that multiplying by it keeps different numbers different.
 const SPREAD: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
 
 /// In the subnet of the network.

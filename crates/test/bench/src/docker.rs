@@ -1,9 +1,7 @@
-//! A private Docker Swarm: its own network namespace, socket, data and control groups.
+//! Runs a private Docker Swarm to compare with.
 //!
-//! Owns: starting dockerd with nothing of the machine's own Docker, and ending it.
-//! Does not know: what is measured.
-//! Invariant: all it makes lies in its folder, its namespace and its control group, and goes when
-//! it is dropped, also after a failure.
+//! It has its own network namespace, socket, data directory and cgroups, and uses nothing of the
+//! machine's own Docker. All of that is removed when it is dropped, even after a failure.
 
 use std::fs::{self, File};
 use std::io::Read as _;
@@ -62,7 +60,7 @@ impl Docker {
         &self.folder
     }
 
-    /// Of its daemon, which answers names too.
+    /// The daemon's process, which also serves DNS.
     pub(crate) fn pid(&self) -> Result<u32> {
         let text = fs::read_to_string(self.folder.join("pid"))?;
         text.trim().parse().with_context(|| format!("`{text}` is no process"))

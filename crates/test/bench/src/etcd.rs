@@ -1,7 +1,7 @@
-//! The peer of our log: etcd, three members over loopback, each with its own directory and fsync.
+//! Runs three etcd members over loopback, to compare with Shoal's Raft log.
 //!
-//! Owns: starting them privately, and writing through their JSON gateway.
-//! Does not know: our store. Invariant: measured in the same run, with as large values.
+//! Each member has its own directory and calls fsync. Writes go through etcd's JSON gateway, with
+//! values as large as in Shoal's run.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -16,7 +16,7 @@ use crate::raft::{Commits, PROPOSAL_BYTES};
 const MEMBERS: usize = 3;
 const START_MAX: Duration = Duration::from_secs(20);
 
-/// Members that end with this.
+/// The members are stopped when this is dropped.
 struct Cluster {
     children: Vec<Child>,
     clients: Vec<u16>,

@@ -1,9 +1,6 @@
-//! One measured figure.
-//!
-//! Owns: its form. Does not know: how it is shown.
-//! Invariant: smaller is better, except where the unit is a rate: `1/s`, `Gb/s`.
+//! One result of a benchmark. Smaller is better, unless the unit is a rate such as `1/s` or `Gb/s`.
 
-/// A figure of ours, and the peer's when there is one.
+/// Shoal's result, and that of the program it is compared with, if any.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Figure {
     pub name: String,
@@ -13,7 +10,7 @@ pub struct Figure {
     pub rounds: usize,
 }
 
-/// Of at least one value.
+/// `values` must not be empty.
 pub(crate) fn median(values: &[f64]) -> f64 {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);

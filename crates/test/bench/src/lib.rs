@@ -1,8 +1,7 @@
-//! Measurements, as functions that the runner calls and prints.
+//! The benchmarks, as functions that `main.rs` calls.
 //!
-//! Owns: the set-ups that are measured. Does not know: how results are shown.
-//! Invariant: what is measured is the product's own code with its own defaults; nothing is
-//! switched off to be faster.
+//! They measure the product's own code with its default settings. Nothing is switched off to make
+//! it faster.
 
 pub mod api;
 pub mod build;

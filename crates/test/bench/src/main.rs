@@ -1,7 +1,7 @@
-//! Runs the benchmarks and prints ours beside the peer's.
+//! Runs the benchmarks, prints Shoal's results next to those of the programs it is compared with,
+//! and appends them to `target/bench.jsonl`.
 //!
-//! Owns: the list of benchmarks, the table, and `target/bench.jsonl`.
-//! Does not know: how anything is measured. Invariant: ours and the peer's are measured in one run.
+//! Both sides of a comparison are always measured in the same run.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;

@@ -1,8 +1,7 @@
-//! The data path of a node: what changes cost, and what packets cost.
+//! Measures the data path of a node: the cost of applying changes, and the cost of packets.
 //!
-//! Owns: hosts in network namespaces, a hand-made VXLAN bridge and a hand-made route beside ours.
-//! Does not know: clusters. Invariant: ours and the peer's take turns in one run, on the same wire,
-//! with the same programs at both ends.
+//! Hosts are network namespaces. Shoal takes turns with a hand-configured VXLAN bridge and a plain
+//! route, on the same link and with the same programs at both ends.
 
 mod by_hand;
 pub(crate) mod rig;
@@ -140,7 +139,6 @@ fn endpoint(service: u32, backend: u32) -> EndpointPart {
     }
 }
 
-/// Microseconds of one update, in the middle.
 async fn timed(host: &Host, updates: Vec<NetworkMapUpdate>) -> Result<f64> {
     let mut times = Vec::new();
     for update in updates {
@@ -151,7 +149,7 @@ async fn timed(host: &Host, updates: Vec<NetworkMapUpdate>) -> Result<f64> {
     Ok(median(&times))
 }
 
-/// The task of a slot fails and another one stands there: two endpoints change.
+/// Replaces the task of a slot, which changes two endpoints.
 async fn swaps(host: &Host) -> Result<f64> {
     let swap = |number: u32| NetworkMapUpdate {
         endpoints: vec![
@@ -196,7 +194,7 @@ async fn containers(host: &Host) -> Result<[f64; 2]> {
     Ok([apart, at_once])
 }
 
-/// Microseconds of one, in the middle.
+/// The median time of one connection, in microseconds.
 async fn connections(
     host: &Host,
     names: &Client,
@@ -291,7 +289,8 @@ fn beside(
     Ok(Figure { name, unit, ours: median(&own), peer: Some((median(&theirs), peer_name)), rounds })
 }
 
-/// A virtual address beside thousands, and alone: they come and go in each round.
+/// Compares one virtual IP among thousands with one that is alone. The others are added and removed
+/// in each round.
 async fn crowded(lines: &traffic::Lines, rounds: usize) -> Result<Vec<Figure>> {
     let (host, line) = lines.client_side();
     let (mut few, mut many) = ((Vec::new(), Vec::new()), (Vec::new(), Vec::new()));

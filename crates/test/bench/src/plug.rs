@@ -1,7 +1,7 @@
-//! PostgreSQL with a copied volume: the cost of rounds, a move, a backup, and the loss of its host.
+//! Runs PostgreSQL on a replicated volume, and measures syncs, moves, a backup, and the loss of its
+//! host.
 //!
-//! Owns: the sizes, and what is timed. Does not know: how the data is checked.
-//! Invariant: a time counts only if no transaction is missing that Shoal says is there.
+//! A time counts only if the database still has every transaction that Shoal says it has.
 
 pub mod many_files;
 pub mod pgbench;
@@ -23,9 +23,9 @@ use crate::figure::{Figure, median};
 /// 1 GB.
 const ACCOUNTS: usize = 1_000_000;
 
-/// Of rounds that are watched, for each move and loss.
+/// How long syncs are watched before each move and each loss.
 const WATCH: Duration = Duration::from_secs(120);
-/// Of the daemons before the volume has a copy.
+/// How long the daemons are watched before the volume has a copy.
 const BASELINE: Duration = Duration::from_secs(60);
 
 /// `rounds` moves and losses.
@@ -73,7 +73,7 @@ fn figure(name: &str, unit: &'static str, ours: f64, rounds: usize) -> Figure {
     Figure { name: format!("PostgreSQL, 1 GB, 100 tx/s: {name}"), unit, ours, peer: None, rounds }
 }
 
-/// Of all rounds that the daemon has logged.
+/// The pauses of all syncs that the daemon has logged.
 fn pauses(host: &Host) -> Vec<f64> {
     let log = host.log();
     log.split("pause_ms=").skip(1).filter_map(|rest| rest.split(' ').next()?.parse().ok()).collect()
@@ -112,8 +112,8 @@ fn cpu_shares(hosts: &[Host], time: Duration) -> Result<Vec<f64>> {
     hosts.iter().zip(before).map(one).collect()
 }
 
-/// Of both ends of an rsync in each period of rounds, with the deltas that it sends to another
-/// host. It neither encrypts nor sees one moment.
+/// The CPU share of both ends of an rsync that runs once per sync period and sends deltas. Unlike
+/// Shoal, it neither encrypts nor captures a single moment.
 fn rsync_share(data: &Path, scratch: &Path) -> Result<(f64, &'static str)> {
     let period = VolumePolicy::default().round_period().as_duration();
     let mut rsync = Command::new("rsync");

@@ -1,7 +1,7 @@
-//! How long an image takes from a registry to a node's disk, beside skopeo and umoci.
+//! Measures pulling and unpacking a large image from a private registry, compared with skopeo and
+//! umoci.
 //!
-//! Owns: a registry of its own with one large image. Does not know: containers.
-//! Invariant: both sides begin with an empty disk, and end with unpacked files.
+//! Both sides start with an empty disk and end with unpacked files.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -69,7 +69,8 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     ])
 }
 
-/// Pulls in a process of its own, whose memory is that of the pull: seconds and bytes.
+/// Pulls in a separate process, so that its memory is that of the pull alone. Returns seconds and
+/// bytes.
 fn pull_apart(reference: &str, data: &Path) -> Result<(f64, f64)> {
     let itself = std::env::current_exe().context("cannot find this program")?;
     let output = Command::new(itself).arg("--pull").arg(reference).arg(data).output()?;

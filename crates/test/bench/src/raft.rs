@@ -1,8 +1,8 @@
-//! Commits of the managers' log: three members over loopback, each with its own log and fsync.
+//! Measures commits to the Raft log, with three members in one process that talk over loopback and
+//! each call fsync.
 //!
-//! Owns: a cluster in one process with a machine that does nothing but count.
-//! Does not know: the state of the product.
-//! Invariant: a commit is counted when it is applied on the leader, after a majority synced it.
+//! The state machine only counts entries. A commit counts once a majority has synced it and the
+//! leader has applied it.
 
 use std::io::{self, Read};
 use std::path::Path;

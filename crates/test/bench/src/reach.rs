@@ -1,10 +1,8 @@
-//! A task runs, and how long it takes until every node reaches it: by its service's virtual
-//! address, by name, and by the mesh.
+//! Measures the time from a task's start until every node can reach it: by virtual IP, by DNS name,
+//! and through the routing mesh.
 //!
-//! Owns: five hosts with daemons as users have them, and who asks on each.
-//! Does not know: how nodes are told.
-//! Invariant: the clock begins when the task's own node says that it runs; all hosts of the rig
-//! have the same clock.
+//! The cluster has five hosts with real daemons, which all share one clock. The time starts when
+//! the task's own node reports it as running.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::PathBuf;
@@ -63,7 +61,7 @@ pub fn measure(trials: usize) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// Client side on one host, from which a service is asked.
+/// The client on one host.
 struct Asking<'a> {
     host: &'a Host,
     /// Namespace of a container on the network.
@@ -116,7 +114,7 @@ fn one_trial(
     Ok(seen.into_iter().map(lag).collect())
 }
 
-/// When, in milliseconds since 1970, something holds for the first time.
+/// The time at which a condition first holds, in milliseconds since 1970.
 fn first(
     way: usize,
     namespace: PathBuf,
@@ -178,5 +176,5 @@ const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 const PORT: u16 = 80;
 const FIRST_PORT: u16 = 20_000;
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Those who ask share the processors with those who answer.
+/// The clients share the CPUs with the servers, so they must not poll too fast.
 const PERIOD: Duration = Duration::from_millis(5);

@@ -1,8 +1,7 @@
-//! Standalone containers by the command line, beside dockerd, podman and runc.
+//! Measures standalone containers from the command line, compared with dockerd, podman and runc.
 //!
-//! Owns: the three measurements. Does not know: how an engine is set up.
-//! Invariant: the engines take turns in each round. CPU time is the whole machine's, so that
-//! daemons, shims and the kernel's workers count.
+//! The engines take turns in each round. CPU time is that of the whole machine, so that daemons,
+//! shims and kernel threads count too.
 
 pub(crate) mod engine;
 mod sandbox;

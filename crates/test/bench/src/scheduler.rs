@@ -1,7 +1,7 @@
-//! The scheduler's core: from snapshot to finished plan, without applying it.
+//! Measures the scheduler's planning time, and the memory that each task takes in the cluster's
+//! state.
 //!
-//! Owns: the two shapes of load, and counting bytes of a task.
-//! Does not know: Raft. Invariant: what is placed is checked to be all that waited.
+//! Each run checks that all pending tasks were placed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,8 +101,8 @@ fn cpu_time() -> Duration {
     clock.now().map(Duration::from).expect("every Linux has this clock")
 }
 
-/// Bytes of resident memory for each task of a cluster at rest, all told: nodes, services, tables
-/// and indexes divided by the tasks. Only right in a process that did nothing else before.
+/// The resident memory of an idle cluster divided by its number of tasks, including nodes, services
+/// and indexes. It is accurate only in a process that has done nothing else.
 #[must_use]
 pub fn bytes_per_running_task(nodes: u64, services: u64, replicas: u32) -> f64 {
     let before = resident_bytes();

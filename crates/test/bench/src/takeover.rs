@@ -1,9 +1,8 @@
-//! The leader is lost, and how long it takes until the next write is accepted: with daemons and
-//! networks as users have them.
+//! Measures the time from the loss of the leader until the next write is accepted, with real
+//! daemons and networks.
 //!
-//! Owns: killing and cutting, and the writer. Does not know: Raft.
-//! Invariant: a write counts when a manager that is left has acknowledged it, and the next trial
-//! begins when all three are there again.
+//! A write counts once a remaining manager has acknowledged it. The next trial starts when all
+//! three managers are back.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +11,7 @@ use integration::{Host, IMAGE, LONG, Lab, joined, wait_until};
 
 use crate::figure::{Figure, median};
 
-/// Somebody must have taken over by then.
+/// A new leader must have taken over by then.
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// Between two tries of the writer.

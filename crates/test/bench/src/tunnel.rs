@@ -1,8 +1,7 @@
-//! The encrypted tunnel in user space, beside `boringtun-cli`.
+//! Measures the userspace WireGuard tunnel, compared with `boringtun-cli`.
 //!
-//! Owns: which lines are compared, and how often. Does not know: clusters, how packets are cut.
-//! Invariant: ours and the peer's take turns in one run, on wires made alike, with the same
-//! programs at both ends; each engine is a process of its own, as it is on a node.
+//! The two take turns on identical links, with the same programs at both ends. Each tunnel runs in
+//! a process of its own, as it does on a node.
 
 mod lines;
 mod node;
@@ -21,7 +20,7 @@ use self::node::{Kind, Node};
 use self::stream::{Flow, Sender};
 use crate::figure::{Figure, median};
 
-/// All of them.
+/// Runs all tunnel benchmarks.
 pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     let peer = find_peer();
     let mut figures = Vec::new();
@@ -42,7 +41,7 @@ pub fn measure(rounds: usize) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// Kind of underlay: it segments UDP, or each packet is really made.
+/// Whether the underlay uses UDP segmentation offload, or really carries single packets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Wire {
     Segments,
@@ -58,7 +57,7 @@ impl Wire {
     }
 }
 
-/// The program that users have for this; not a part of ours, so it may be absent.
+/// Finds `boringtun-cli`, which may not be installed.
 fn find_peer() -> Option<PathBuf> {
     let own = PathBuf::from("target/peers/bin").join(PEER);
     let found = if own.is_file() { Some(own) } else { in_path(PEER) };
@@ -148,7 +147,7 @@ fn first_packet(rounds: usize) -> Result<Figure> {
     Ok(figure(name, "ms", &times, &[], rounds))
 }
 
-/// Of all rounds together: one lost datagram is one too many.
+/// Adds up the losses of all rounds, because even one lost datagram is too many.
 fn rotation(rounds: usize) -> Result<Figure> {
     let mut all = rotation::DatagramCounts::default();
     for _ in 0..rounds {
@@ -182,7 +181,6 @@ fn many_peers() -> Result<Vec<Figure>> {
     Ok(vec![row("memory", "MiB", memory), row("idle", "% of a core", busy)])
 }
 
-/// Waits until something is so.
 fn await_that(what: &str, mut so: impl FnMut() -> bool) -> Result<()> {
     let limit = std::time::Instant::now() + PATIENCE;
     while !so() {

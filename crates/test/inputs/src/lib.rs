@@ -1,8 +1,7 @@
-//! Everything that reads bytes or texts from outside, each as a function of any bytes.
+//! Fuzz targets for everything that parses untrusted input, with seeds for each.
 //!
-//! Owns: the list of targets, and inputs to begin from. Does not know: how new inputs are found:
-//! `tests/corpus.rs` bends the seeds, `fuzz/` lets a fuzzer look for more.
-//! Invariant: a target returns, whatever it is given; a panic is a defect of what it calls.
+//! A target must return whatever bytes it is given, so a panic is a bug in the code that it calls.
+//! `tests/corpus.rs` runs the targets on mutated seeds, and `fuzz/` runs them under a fuzzer.
 
 mod seeds;
 mod targets;

@@ -1,6 +1,4 @@
-//! Writes the seeds where cargo-fuzz looks for them.
-//!
-//! Owns: nothing but the files. Does not know: the fuzzer. Invariant: each target has its folder.
+//! Writes the seeds of each target to the directory where cargo-fuzz looks for them.
 
 use std::path::Path;
 

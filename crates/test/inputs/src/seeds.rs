@@ -1,7 +1,5 @@
-//! Inputs to begin from: one or more of each form that is read.
-//!
-//! Owns: making them from the product's own writers. Does not know: what becomes of them.
-//! Invariant: they are the same each time.
+//! Seed inputs for the fuzz targets, at least one for each format. The product's own encoders
+//! produce them, and they are the same every time.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -28,7 +26,7 @@ const CLUSTER: &str = "node a ready
      task web.2 @b assigned
      task web.3 pending";
 
-/// As docker's command sends them.
+/// As Docker's CLI sends them.
 const API_BODIES: [&str; 4] = [
     r#"{"TaskTemplate":{"ContainerSpec":{"Mounts":[{"Type":"volume","Source":"d-{{.Task.Slot}}",
     "VolumeOptions":{"Labels":{"shoal.copies":"1","shoal.max-loss":"9s","shoal.backup":"/b",
@@ -356,7 +354,7 @@ const QUESTIONS: [(&str, u16); 7] = [
     ("www.example", 1),
 ];
 
-/// A question as a C library sends it, with the size that it takes.
+/// A query as a C library sends it, including the response size that it accepts.
 pub(crate) fn question(name: &str, kind: u16) -> Vec<u8> {
     let mut bytes = vec![0x12, 0x34, 1, 0, 0, 1, 0, 0, 0, 0, 0, 1];
     for label in name.split('.') {
@@ -371,7 +369,7 @@ pub(crate) fn question(name: &str, kind: u16) -> Vec<u8> {
     bytes
 }
 
-/// Two addresses, for different times.
+/// Two addresses with different TTLs.
 fn server_answer() -> Vec<u8> {
     let mut bytes = question("www.example", 1);
     let opt = bytes.split_off(bytes.len() - 11);
@@ -384,7 +382,7 @@ fn server_answer() -> Vec<u8> {
     [bytes, opt].concat()
 }
 
-/// A file, a folder, links that lead out, a whiteout and a device.
+/// A file, a directory, links that lead outside, a whiteout and a device.
 fn layer() -> Vec<u8> {
     let mut tar = Builder::new(Vec::new());
     let mut add = |kind, name: &str, link: &str, content: &[u8]| {

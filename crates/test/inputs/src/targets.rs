@@ -1,8 +1,5 @@
-//! The targets.
-//!
-//! Owns: what is called with the input, and what must hold of a value that comes out.
-//! Does not know: where inputs come from.
-//! Invariant: nothing is kept from one input to the next.
+//! The fuzz targets. Each calls a parser with the input, and checks the properties that any parsed
+//! value must have. No state carries over between inputs.
 
 use std::path::Path;
 
@@ -24,7 +21,6 @@ pub struct Target {
     pub run: fn(&[u8]),
 }
 
-/// All of them.
 pub const TARGETS: [Target; 34] = [
     Target { name: "api_body", run: api_body },
     Target { name: "dockerfile", run: dockerfile },
@@ -71,7 +67,7 @@ pub fn target(name: &str) -> Target {
     *TARGETS.iter().find(|target| target.name == name).expect("the name of a target")
 }
 
-/// Whatever is read is written so that it reads as the same.
+/// Anything that parses must serialize to something that parses to the same value.
 fn api_body(bytes: &[u8]) {
     if let Ok(spec) = docker_api::read::<ServiceSpec>(bytes) {
         drop(spec.check_volumes(types::limits::FORMAT_LEVEL));
@@ -270,7 +266,7 @@ fn layer(bytes: &[u8]) {
     assert_eq!((count(folder.path()), count(&beside)), (3, 0), "a layer left its folder");
 }
 
-/// An archive for a container, whose tree has a link out of it.
+/// Extracts an archive into a container whose file system has a symlink that leads outside.
 fn copied_in(bytes: &[u8]) {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let (inside, outside) = (folder.path().join("inside"), folder.path().join("outside"));
@@ -283,7 +279,7 @@ fn copied_in(bytes: &[u8]) {
     assert_eq!((count(folder.path()), count(&outside)), (2, 0), "an archive left the container");
 }
 
-/// A text without an action is itself; any other is filled in or refused.
+/// A text without an action must stay as it is. Any other is expanded or rejected.
 fn template(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let filled = template::Scope::sample().expand(text);
@@ -333,7 +329,7 @@ fn join_token(bytes: &[u8]) {
     drop(text.parse::<Id>());
 }
 
-/// A frame of a TUN device: nothing that its header says is true.
+/// A frame from a TUN device, whose header cannot be trusted.
 fn tunnel_split(bytes: &[u8]) {
     let Some(header) = OffloadHeader::parse(bytes, TUNNEL_HEADER) else { return };
     let mut packet = bytes[TUNNEL_HEADER..].to_vec();
@@ -346,7 +342,7 @@ fn tunnel_split(bytes: &[u8]) {
     assert!(longest <= length && count <= 2048);
 }
 
-/// Packets one after another, each behind its length: each byte of theirs goes out once.
+/// Length-prefixed packets. Each of their bytes must come out exactly once.
 fn tunnel_join(bytes: &[u8]) {
     let mut coalescer = Coalescer::new(Offload::Tunnel);
     let (mut payload_in, mut payload_out) = (0, 0);

@@ -1,4 +1,5 @@
-//! Every target takes its seeds, the seeds bent in many ways, and what a fuzzer once found.
+//! Runs every fuzz target on its seeds, on many mutations of them, and on the inputs that a fuzzer
+//! has found.
 
 #![allow(clippy::unwrap_used)]
 
@@ -6,7 +7,7 @@ use std::path::Path;
 
 use inputs::{TARGETS, Target, seeds};
 
-/// Bent copies of each seed; those that touch the disk are slow.
+/// The number of mutations of each seed. Targets that touch the disk are slow, and get fewer.
 const BENT: usize = 2_000;
 const BENT_SLOW: usize = 300;
 
@@ -37,7 +38,7 @@ fn what_a_fuzzer_found_stays_mended() {
     }
 }
 
-/// Some bytes changed, taken out or doubled; often the end cut off.
+/// Changes, removes or duplicates some bytes, and often truncates the result.
 fn bent(seed: &[u8], state: &mut u64) -> Vec<u8> {
     let mut bytes = seed.to_vec();
     for _ in 0..1 + below(state, 4) {

@@ -1,8 +1,7 @@
-//! A model of the managers' Raft group, behind the store's port.
+//! A model of the managers' Raft group, which implements the `Store` interface.
 //!
-//! Owns: one log, who leads, how far each manager has applied it.
-//! Does not know: what is in the log. Invariant: an entry is in the log only when a majority that
-//! could hear the leader was there, and managers apply it in order.
+//! There is a single log. An entry is appended only while a majority can reach the leader, and each
+//! manager applies the entries in order.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,9 +16,9 @@ use tokio::time::{Duration, sleep};
 
 /// How long a group is without a leader after one was lost.
 const ELECTION: Millis = Millis(700);
-/// How long a manager that goes on may believe that nothing has changed.
+/// How long a manager that has resumed may believe that nothing has changed.
 const DEAF_MAX: Millis = Millis(300);
-/// How often followers apply and leadership is looked at.
+/// How often followers apply entries and leadership is checked.
 const TICK: Duration = Duration::from_millis(10);
 
 /// One manager of the group.
@@ -48,7 +47,6 @@ struct Inner {
     digest: u64,
 }
 
-/// The whole group.
 #[derive(Clone)]
 pub(crate) struct Group {
     inner: Arc<Mutex<Inner>>,
@@ -135,8 +133,8 @@ impl Group {
         inner.lead();
     }
 
-    /// The manager's daemon stops where it stands, or goes on. For a while it then believes what
-    /// it believed before.
+    /// Suspends or resumes a manager's daemon. After resuming, it keeps its old view of the
+    /// leadership for a while.
     pub(crate) fn set_stopped(&self, seat: usize, stopped: bool) {
         let mut inner = self.lock();
         inner.seats[seat].gate.set_stopped(stopped);
@@ -147,7 +145,7 @@ impl Group {
         inner.lead();
     }
 
-    /// The leader is replaced and elected again, faster than any loop looks. Its loops hear of it
+    /// Deposes and re-elects the leader faster than any loop can notice. Its loops learn of it
     /// after `delay`.
     pub(crate) fn skip_term(&self, delay: Millis) {
         let mut inner = self.lock();
@@ -191,7 +189,7 @@ impl Inner {
         self.is_up(seat) && heard > self.seats.len() / 2
     }
 
-    /// Those who have gone on hear the others again, after a moment.
+    /// Managers that have resumed learn about the others again after a moment.
     fn listen(&mut self) {
         let mut news = false;
         for seat in &mut self.seats {
@@ -206,7 +204,7 @@ impl Inner {
         }
     }
 
-    /// A leader that died or lost its majority leads no more.
+    /// Deposes a leader that has died or lost its majority.
     fn lead(&mut self) {
         if self.leader.is_some_and(|leader| !self.has_majority(leader)) {
             self.leader = None;

@@ -1,10 +1,9 @@
-//! Many nodes, one process, a virtual clock: the daemon's own loops under faults.
+//! A deterministic simulation of a whole cluster: many nodes in one process, on a virtual clock,
+//! with injected faults.
 //!
-//! Owns: models of what lies between nodes (links, store), the faults, the invariants; time and
-//! containers are the testkit's fakes.
-//! Does not know: any loop of its own; reconciling, dispatching, sessions and tasks are the
-//! daemon's very code. Raft is a model here.
-//! Invariant: a seed decides everything, so that a run is replayed bit for bit.
+//! Reconciliation, dispatch, sessions and task handling are the daemon's real code. Raft, the
+//! network, disks and containers are models. The seed determines everything, so any run can be
+//! replayed exactly.
 
 mod disks;
 mod group;

@@ -1,7 +1,7 @@
-//! The network between nodes and managers.
+//! The simulated network between nodes and managers, with delays and partitions.
 //!
-//! Owns: delays, cuts, and the end of sessions. Does not know: what is said.
-//! Invariant: like a stream, a link never loses a message between two that arrive.
+//! A link behaves like a stream: it may break, but it never loses a message between two that
+//! arrive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -81,7 +81,7 @@ impl Net {
         self.lock().dialled.remove(&host).unwrap_or_default()
     }
 
-    /// Nothing gets through: the line is cut, or one of the ends stands still.
+    /// `true` if the link is cut, or one of its ends is suspended.
     fn is_blocked(&self, host: usize, manager: usize) -> bool {
         let inner = self.lock();
         let stopped = [host, manager].iter().any(|end| inner.gates[*end].is_stopped());

@@ -1,6 +1,5 @@
-//! Runs seeds of the simulation: `cargo run -p sim -- --seed N` replays one bit for bit.
-//!
-//! Owns: the command line. Invariant: exits with 1 when an invariant was violated.
+//! Runs seeds of the simulation. `cargo run -p sim -- --seed N` replays one exactly, and exits with
+//! 1 if an invariant is violated.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -74,7 +73,7 @@ fn main() -> ExitCode {
     if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Runs one seed and says how it went; `false` when an invariant was violated.
+/// Runs one seed and prints the result. Returns `false` if an invariant was violated.
 fn play(plan: Plan) -> bool {
     let outcome = run(plan);
     let verdict = outcome.violation.as_deref().unwrap_or("ok");

@@ -1,8 +1,7 @@
-//! One run: hosts, managers, faults, checks.
+//! Runs one simulation: starts the hosts and managers, injects faults for a while, and then checks
+//! that the cluster converges.
 //!
-//! Owns: the phases (chaos, then calm), the choice of faults, and the verdict.
-//! Does not know: what users do meanwhile (`users`), and runs without faults (`maintenance`).
-//! Invariant: every choice comes from the seed.
+//! Every choice comes from the seed. The `users` module simulates what users do meanwhile.
 
 mod maintenance;
 mod records;
@@ -37,7 +36,7 @@ use crate::invariants::{
 use crate::link::{Dialer, Net};
 use records::{cluster, describe, description, node};
 
-/// How a run is made.
+/// The parameters of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub seed: u64,
@@ -124,7 +123,7 @@ pub fn run(plan: Plan) -> Outcome {
     })
 }
 
-/// Time passes when nothing else is left to do.
+/// The clock advances only when every task is idle.
 fn in_virtual_time<T>(play: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -274,13 +273,13 @@ impl World {
         self.hosts[number].agent = Some((task, stop));
     }
 
-    /// A node's wall clock is set, rightly or not.
+    /// Sets a node's wall clock, possibly to a wrong time.
     fn set_clock(&mut self, number: usize) {
         let skew = self.random.below(2 * SKEW_MAX.0 + 1) as i64 - SKEW_MAX.0 as i64;
         self.hosts[number].clock.set_skew(skew);
     }
 
-    /// A node's daemon stands still where it is, or goes on; its containers run.
+    /// Suspends or resumes a node's daemon. Its containers keep running.
     fn set_stopped(&mut self, number: usize, stopped: bool) {
         if number < self.plan.managers {
             self.group.set_stopped(number, stopped);
@@ -288,7 +287,7 @@ impl World {
         self.hosts[number].gate.set_stopped(stopped);
     }
 
-    /// A daemon dies where it stands: agent and, on a manager, its loops.
+    /// Kills a node's agent and, on a manager, its control loops.
     fn kill_daemon(&mut self, number: usize) {
         if let Some((task, _)) = self.hosts[number].agent.take() {
             task.abort();
@@ -348,7 +347,8 @@ impl World {
         }
     }
 
-    /// Heartbeat and grace as users have them; this world's own are shorter.
+    /// Uses the product's default heartbeat and grace periods instead of the simulation's shorter
+    /// ones.
     async fn use_default_timing(&self) {
         let is_short = |cluster: &Arc<Cluster>| cluster.spec != ClusterSpec::default();
         while let Some(cluster) = self.group.committed().cluster().cloned().filter(is_short) {
@@ -370,7 +370,8 @@ impl World {
         self.settle().await
     }
 
-    /// Every update ends by itself; then, once users have mended theirs, all converges.
+    /// Waits until every update has finished, repairs the services that cannot run, and waits for
+    /// convergence.
     async fn settle(&mut self) -> Result<(), String> {
         // What they mend may fail once more, and be rolled back to what was wrong.
         for _ in 0..MENDED_MAX {
@@ -385,7 +386,7 @@ impl World {
         .await
     }
 
-    /// The last reason against it is the verdict.
+    /// On a timeout, returns the last reason why the condition was not met.
     async fn wait_for(
         &mut self,
         is_met: impl Fn(&Self, &(Vec<(usize, String)>, Vec<String>)) -> Result<(), String>,
@@ -431,7 +432,7 @@ impl World {
         check_running(&view, &self.seen().0, &settled)
     }
 
-    /// One thing happens: to a service, or to the cluster.
+    /// Makes one random change to a service, or injects one fault.
     async fn act(&mut self) {
         let (host, span) = (
             self.random.below(self.plan.hosts as u64) as usize,
@@ -481,7 +482,7 @@ impl World {
         }
     }
 
-    /// Cuts a host off from everybody, or mends it.
+    /// Cuts a host off from all others, or reconnects it.
     fn cut(&mut self, host: usize, cut: bool) {
         for manager in 0..self.plan.managers {
             if manager != host {

@@ -1,4 +1,4 @@
-//! Scenes of their own, where a seed's faults would seldom play them.
+//! Runs the scripted scenarios, which cover situations that random faults would rarely produce.
 
 use sim::scenes;
 

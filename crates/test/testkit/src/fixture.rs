@@ -1,4 +1,4 @@
-//! The language of fixtures.
+//! Parses a small text language into a snapshot of a cluster, for tests.
 //!
 //! ```text
 //! now     12:00:00                          time of day of the decision
@@ -16,7 +16,7 @@
 //! gone    web                               the service was removed after its tasks were made
 //! ```
 //!
-//! Owns: parsing it into a snapshot. A line that makes no sense panics with the line.
+//! An invalid line causes a panic that quotes it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -38,21 +38,20 @@ pub struct Fixture {
     pub now: Timestamp,
 }
 
-/// Applies a further change, such as a decider makes, at the same time as the snapshot. A change
-/// that is refused panics.
+/// Applies a further change at the snapshot's time. Panics if the change is rejected.
 pub fn apply(view: &mut Snapshot, author: Author, change: Change) {
     let stamp = Stamp { index: view.index() + 1, time: view.time() };
     view.apply(stamp, &ChangeSet::one(author, change), &mut Vec::new())
         .expect("a change that is taken");
 }
 
-/// Identity of the node of that name in every fixture.
+/// The ID that a node of this name has in every fixture.
 #[must_use]
 pub fn node_id(name: &str) -> NodeId {
     NodeId(number_of(1, name))
 }
 
-/// Identity of the service of that name in every fixture.
+/// The ID that a service of this name has in every fixture.
 #[must_use]
 pub fn service_id(name: &str) -> ServiceId {
     ServiceId(number_of(2, name))

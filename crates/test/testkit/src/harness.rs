@@ -1,7 +1,5 @@
-//! Running tests of a program that has to be its own `main`.
-//!
-//! Owns: which tests the arguments select, and the lines that are printed of them.
-//! Does not know: the tests. Invariant: a test that panics fails, and the others run.
+//! A minimal test harness for test programs that need their own `main`. It selects tests by name as
+//! libtest does. A test that panics fails, and the others still run.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;

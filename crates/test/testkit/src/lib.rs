@@ -1,9 +1,8 @@
-//! What tests are made of: text fixtures into snapshots, plans into text, fakes of the ports.
+//! Helpers for tests: a text language for cluster states, a printer for plans, and fakes with their
+//! conformance suites.
 //!
-//! Owns: the small language of fixtures, the printer of plans, and with the feature `ports`, which
-//! the core does not need, the fakes and what every implementation of a port must do.
-//! Does not know: any decider. Never a normal dependency of anything that ships.
-//! Invariant: the same text gives the same snapshot, identities included.
+//! The same fixture text always gives the same snapshot, including its IDs. The fakes are behind a
+//! feature that the core's tests don't need. Nothing that ships may depend on this crate.
 
 #[cfg(feature = "interfaces")]
 pub mod conformance;

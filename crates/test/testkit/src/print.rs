@@ -1,6 +1,4 @@
-//! Prints a plan as a person would write it down.
-//!
-//! Owns: one line per change. Invariant: lists are printed in the order of the plan, one line each.
+//! Prints a plan as readable text, with one line for each change in the plan's order.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! All daemons are killed at once: the same state and the same containers come back.
+//! Kills all daemons at once, and checks that the same state and the same containers come back.
 
 use integration::{LONG, running};
 

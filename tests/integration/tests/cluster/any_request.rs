@@ -1,4 +1,5 @@
-//! Docker's API, asked anything, by many, and by callers that do not finish.
+//! Sends the Docker API malformed requests, many concurrent requests, and requests that never
+//! finish.
 
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ const REQUESTS: u64 = 1_500;
 const CALLERS: usize = 1_000;
 const ANSWER_MAX: Duration = Duration::from_secs(60);
 
-/// A sequence that is the same each time.
+/// A random sequence that is the same in every run.
 struct Dice(u64);
 
 impl Dice {
@@ -50,7 +51,7 @@ impl Dice {
         self.pick(&values).clone()
     }
 
-    /// The document with something else in one of its places, or without it.
+    /// Replaces or removes one value in the document.
     fn bend(&mut self, document: &mut Value) {
         let goes_on = self.below(4) > 0;
         match document {

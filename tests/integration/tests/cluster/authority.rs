@@ -1,4 +1,4 @@
-//! Another certificate authority takes over from the cluster's.
+//! Tests rotating the cluster's CA.
 
 use integration::{Host, IMAGE, LONG, booted, load_image, wait_until};
 

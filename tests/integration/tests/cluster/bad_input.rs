@@ -1,4 +1,4 @@
-//! Bad input is refused with the field's name.
+//! Checks that invalid input is rejected with an error that names the field.
 
 use integration::{IMAGE, LONG, SHORT, booted, joined, wait_for, wait_until};
 

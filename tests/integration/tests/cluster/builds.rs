@@ -1,4 +1,5 @@
-//! Builds across crashes, limits and nodes. `tests/builds` has those of one daemon.
+//! Tests builds across crashes, cache limits and nodes. The tests for a single daemon are in
+//! `tests/builds`.
 
 use integration::{Host, Lab, SHORT, joined, wait_until};
 

@@ -1,4 +1,4 @@
-//! Callers and their requests, as daemons log them on every node that takes part.
+//! Checks that every node that handles a request logs the same request ID and caller.
 
 use integration::{Host, IMAGE, LONG, joined};
 

@@ -1,4 +1,5 @@
-//! Certificates renew in time, and an expired one is refused with its reason.
+//! Checks that certificates are renewed in time, and that an expired one is rejected with the
+//! reason.
 
 use integration::{Host, IMAGE, LONG, booted, wait_until};
 

@@ -1,4 +1,4 @@
-//! The program as a shell sees it: exit codes, completion scripts, colours.
+//! Tests the CLI as a shell sees it: exit codes, completion scripts and colours.
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};

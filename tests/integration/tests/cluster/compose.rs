@@ -1,6 +1,7 @@
-//! One Compose file on a node and on a cluster, by Shoal's commands and by docker's plugin.
+//! Runs the same Compose file on a node and on a cluster, with Shoal's commands and with Docker's
+//! plugin.
 //!
-//! `COMPOSE_FILES=FOLDER` adds the public examples in its `awesome-compose`.
+//! Set `COMPOSE_FILES=DIR` to also run the public examples in `DIR/awesome-compose`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,7 @@ use std::process::{Command, Stdio};
 use integration::{Answer, Host, LONG, Lab, SHORT, booted, joined, program, wait_until};
 use serde_json::{Value, json};
 
-/// A project's folder, and the node that is asked.
+/// A project's directory, and the node that runs it.
 pub(crate) struct Site<'a> {
     pub(crate) host: &'a Host,
     pub(crate) dir: PathBuf,

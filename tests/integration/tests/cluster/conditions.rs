@@ -1,4 +1,4 @@
-//! What is wrong with a node stands on `node ls`: a clock that is off, a disk that is full.
+//! Checks that `node ls` shows a node's problems, such as a skewed clock or a full disk.
 
 use integration::{Host, LONG, Lab, booted, wait_for, wait_until};
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! A disk that is full: the cluster goes on, a single manager refuses writes with the reason.
+//! Tests full disks. A cluster keeps working, and a single manager rejects writes with the reason.
 
 use std::fs;
 use std::path::Path;

@@ -1,7 +1,7 @@
-//! Docker's own command drives a cluster, through any of its managers.
+//! Drives a cluster with Docker's own CLI, through any of its managers.
 //!
-//! Owns: reading `docker.txt`, running its lines, comparing what they print.
-//! Does not know: what is expected. Invariant: every difference is told, not only the first.
+//! The commands and their expected output are in `docker.txt`. All differences are reported, not
+//! only the first.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ fn read(text: &str) -> Vec<Case> {
     cases
 }
 
-/// Spaces part words, but not inside of a template.
+/// Splits at spaces, except inside a template.
 fn words(line: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     for part in line.split(' ') {

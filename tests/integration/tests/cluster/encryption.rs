@@ -1,4 +1,5 @@
-//! Encrypted networks between real daemons, with an ear on every port of the switch all the time.
+//! Tests encrypted networks between real daemons, while capturing the traffic on every port of the
+//! switch.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -99,7 +100,7 @@ impl Nets {
         }
     }
 
-    /// Nothing of the encrypted network was in clear, and all that is heard of is heard.
+    /// Checks that nothing of the encrypted network was sent in cleartext.
     fn assert_silence(&self, capture: &Capture) {
         let heard = capture.heard().unwrap();
         assert_eq!(heard.clear.get(&self.vnis.0), None, "{heard:?}");
@@ -356,7 +357,7 @@ fn packets_in_clear_are_not_taken_and_are_a_condition_of_the_node() {
     nets.all_cross();
 }
 
-/// Returns a node's end of encrypted networks, as `node inspect` shows it.
+/// Returns a node's encryption status, as `node inspect` shows it.
 fn said(manager: &Host, node: &str) -> serde_json::Value {
     let shown = manager.shoal(&["node", "inspect", "--format", "{{json .}}", node]);
     shown.unwrap().json().unwrap()["Description"]["Encryption"].clone()

@@ -1,6 +1,5 @@
-//! The gRPC services of the daemon's socket: programs of the first release speak them.
-//!
-//! Owns: one of each kind of call, on the leader and on another manager.
+//! Tests the gRPC services on the daemon's socket, which clients of the first release use. It makes
+//! one call of each kind, on the leader and on another manager.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};

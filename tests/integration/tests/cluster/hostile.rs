@@ -1,5 +1,5 @@
-//! Callers that talk garbage, slowly or not at all, on every port and socket: the cluster works on
-//! beside them within bounds, and what they held comes back.
+//! Connects misbehaving clients to every port and socket. The cluster must keep working within
+//! bounded memory, and release their resources afterwards.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! Secrets, volumes and health checks of tasks, and looking into their containers from any manager.
+//! Tests the secrets, volumes and health checks of tasks, and reaching into their containers from
+//! any manager.
 
 use std::fs;
 use std::io::{Read, Write};

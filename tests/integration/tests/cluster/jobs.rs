@@ -1,4 +1,5 @@
-//! Jobs, what waits for them, resources that nodes declare, and tasks that never run twice.
+//! Tests jobs and the services that wait for them, generic resources, and tasks that must never run
+//! twice.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! The leader dies: another leads, writes go on, containers keep running.
+//! Kills the leader, and checks that another manager takes over, writes work, and containers keep
+//! running.
 
 use integration::{Host, LONG, Lab, running, wait_for};
 

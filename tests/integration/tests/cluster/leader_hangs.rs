@@ -1,5 +1,5 @@
-//! The leader hangs for half a minute and goes on: nothing that was acknowledged is lost, and what
-//! runs twice meanwhile ends with its first report.
+//! Suspends the leader for half a minute. No acknowledged write may be lost, and any duplicate task
+//! must stop with the resumed node's first report.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -120,7 +120,7 @@ impl Writers {
     }
 }
 
-/// Never two containers of a slot, but for one that a daemon which hangs could not stop.
+/// A slot may have two containers only if one is on the hung node, whose daemon could not stop it.
 fn check_doubles(samples: &[Sample], slots: &BTreeMap<String, String>, hang: &Hang, hung: &Host) {
     let mut last = None;
     for sample in samples {

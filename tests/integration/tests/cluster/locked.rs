@@ -1,4 +1,4 @@
-//! Managers whose keys are locked on their disks.
+//! Tests autolock, which encrypts the managers' keys on disk.
 
 use integration::{Answer, Host, IMAGE, LONG, containers, joined, program, wait_until};
 

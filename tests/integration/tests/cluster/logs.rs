@@ -1,4 +1,4 @@
-//! Logs of a service from all nodes at once, asked of any manager.
+//! Tests `service logs`, which collects logs from all nodes through any manager.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};

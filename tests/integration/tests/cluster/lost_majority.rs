@@ -1,4 +1,5 @@
-//! Managers that are killed or lost: what those that are left answer, and the way back.
+//! Tests what the remaining managers do when others are killed or lost, and how the cluster
+//! recovers.
 
 use integration::{IMAGE, LONG, joined, running, wait_until};
 

@@ -1,4 +1,5 @@
-//! A node that has lost its record of its tasks: they fail with the reason, and are replaced.
+//! Checks that when a node loses its task database, its tasks fail with the reason and are
+//! replaced.
 
 use integration::{LONG, running, wait_for, wait_until};
 

@@ -1,7 +1,5 @@
-//! Clusters of real daemons on test hosts, driven as users drive them.
-//!
-//! Owns: the list of tests by subject. Does not know: the code of the daemon.
-//! Invariant: each test makes its own hosts, so that they run side by side.
+//! Integration tests that run clusters of real daemons and drive them as users do. Each test
+//! creates its own hosts, so the tests can run in parallel.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! Managers come and go: catching up, demoting, and the guards of the quorum.
+//! Tests adding and removing managers: catching up, demotion, and the quorum checks.
 
 use std::io::{Read, Write};
 use std::net::UdpSocket;

@@ -1,4 +1,4 @@
-//! Metrics: what a scrape of a node tells of it, and what `network inspect` shows of its tunnels.
+//! Tests a node's metrics, and the tunnels that `network inspect` shows.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};

@@ -1,4 +1,4 @@
-//! The API's socket inside a container, where proxies and dashboards have it.
+//! Tests the API socket when it is mounted into a container, as proxies and dashboards do.
 
 use std::io::IoSliceMut;
 use std::os::fd::{AsRawFd, RawFd};

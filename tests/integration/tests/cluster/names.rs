@@ -1,4 +1,4 @@
-//! Names as containers ask for them: every kind of record, servers of others, what leaves.
+//! Tests DNS inside containers: every record type, upstream servers, and tasks that go away.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -25,7 +25,7 @@ fn create(host: &Host, words: &[&str]) {
     done(host, &[&["service", "create", "-d"], words, &[IMAGE]].concat());
 }
 
-/// How long a C library waits for an answer at the first time.
+/// How long a C library waits for the first response.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 fn question(name: &str, kind: RecordType) -> Vec<u8> {
@@ -92,7 +92,7 @@ fn code(netns: &Path, name: &str, kind: RecordType) -> ResponseCode {
     ask(netns, name, kind).unwrap().metadata.response_code
 }
 
-/// A server for names of others, in a host's namespace: every name has the address 192.0.2.7.
+/// An upstream DNS server in a host's namespace, which resolves every name to 192.0.2.7.
 struct Server {
     asked: Arc<AtomicUsize>,
 }

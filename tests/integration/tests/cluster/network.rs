@@ -1,4 +1,5 @@
-//! The test hosts themselves: they reach each other, a cut link does not, and nothing stays.
+//! Tests the harness itself: hosts reach each other until a link is cut, and nothing is left
+//! behind.
 
 use std::process::Command;
 

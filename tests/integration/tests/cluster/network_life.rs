@@ -1,4 +1,5 @@
-//! What goes on while parts of a node are replaced, die, or get another address.
+//! Checks that DNS and traffic keep working while a node's processes are replaced or killed, or its
+//! address changes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ fn task_on<'a>(tasks: &'a [Task], host: &Host) -> &'a Task {
     tasks.iter().find(|task| task.node == host.name()).unwrap()
 }
 
-/// Asks again and again; the longest time from one success to the next is what `end` gives.
+/// Repeats a request, and measures the longest time between two successes.
 struct Asking {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Duration>,
@@ -148,7 +149,7 @@ fn a_node_is_reached_when_its_host_has_another_address() {
     }
 }
 
-/// All of a host's IPv4 addresses give way to another one.
+/// Replaces all of a host's IPv4 addresses with another one.
 fn moves(manager: &Host, third: &Host, tasks: &[Task], address: &str) {
     let (here, there) = (task_on(tasks, manager), task_on(tasks, third));
     let far = SocketAddr::new(manager.address_of(here, &there.name).unwrap(), 80);

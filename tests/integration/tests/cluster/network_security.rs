@@ -1,5 +1,5 @@
-//! What a container must not reach, with real daemons: other networks, unpublished ports, the
-//! managers, other containers' resolvers, the VXLAN port.
+//! Checks that a container cannot reach other networks, unpublished ports, the managers, other
+//! containers' resolvers or the VXLAN port.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,4 @@
-//! Networks: names, virtual addresses and published ports, between real containers on real hosts.
+//! Tests DNS names, virtual IPs and published ports between real containers on several hosts.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -130,7 +130,7 @@ fn no_connection_fails_while_tasks_are_replaced_one_by_one() {
     assert!(answered >= connections(), "{answered}");
 }
 
-/// Clients that ask without a pause.
+/// Clients that send requests continuously.
 struct Asking {
     stop: Arc<AtomicBool>,
     answered: Arc<AtomicU64>,
@@ -139,7 +139,7 @@ struct Asking {
 
 impl Asking {
     const CLIENTS: usize = 4;
-    /// So many tell what is wrong.
+    /// This many failures are enough to show what is wrong.
     const FAILURES_MAX: usize = 20;
 
     fn begin(lab: &Lab, target: SocketAddr) -> Self {

@@ -1,4 +1,4 @@
-//! Networks that a node has for itself, and containers that are connected while they run.
+//! Tests local networks, and connecting containers to networks while they run.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,4 +1,5 @@
-//! The web page in Chromium, and the usage that it shows. `tests/page` has the browser's steps.
+//! Tests the dashboard in Chromium, and the resource usage that it shows. The browser's steps are
+//! in `tests/page`.
 
 use std::path::Path;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! Paths between nodes: peers that do not answer, and what a check says of them.
+//! Tests network paths between nodes: unreachable peers, and what `network check` reports about
+//! them.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, TcpListener};

@@ -1,7 +1,8 @@
-//! PostgreSQL under load loses its host, moves, and is restored.
+//! Runs PostgreSQL under load while its host loses power, and while its volume is moved and
+//! restored.
 //!
-//! `SHOAL_ROUNDS=50` loses the host that often, in each of the ways in turn, and the holder
-//! after each cut.
+//! `SHOAL_ROUNDS=50` loses the host 50 times, in each of the ways in turn, and loses the standby
+//! after each cut link.
 
 use integration::{Bank, Loss, joined};
 

@@ -1,4 +1,5 @@
-//! Images of a private registry: pinned for the whole cluster, pulled with the user's login.
+//! Tests images from a private registry, which are pinned for the whole cluster and pulled with the
+//! user's login.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! All managers are lost, and the cluster comes back from one file.
+//! Loses all managers, and restores the cluster from a backup file.
 
 use integration::{
     Answer, Host, IMAGE, LONG, Lab, SHORT, booted, containers, load_image, wait_until,

@@ -1,4 +1,4 @@
-//! Services that are changed, and nodes that are drained, while clients go on connecting.
+//! Updates services and drains nodes while clients keep connecting.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;

@@ -1,4 +1,5 @@
-//! `shoal run` and the other commands for standalone containers, as scripts and people use them.
+//! Tests `shoal run` and the other commands for standalone containers, both from scripts and
+//! interactively.
 
 use std::fs::File;
 use std::io::{Read, Write};

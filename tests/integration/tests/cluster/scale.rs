@@ -1,4 +1,4 @@
-//! Replicas on several nodes: create, scale up and down, remove without a trace.
+//! Creates, scales and removes replicas on several nodes, and checks that nothing is left behind.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Services through their life: global mode, updates, reasons, restarts, drain.
+//! Tests the life cycle of services: global mode, updates, pending reasons, restarts and drains.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Images that reach every node without a registry, or while it is away.
+//! Checks that images reach every node without a registry, or while the registry is down.
 
 use std::io::Read;
 

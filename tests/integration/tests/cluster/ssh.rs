@@ -1,8 +1,8 @@
-//! A daemon on another host, through a real ssh: `-H ssh://…`.
+//! Reaches a daemon on another host through real SSH, with `-H ssh://…`.
 //!
-//! The server is a private one, in a host's network namespace, with keys and configuration of its
-//! own. Where openssh-server is not installed nothing is tested, and that is said: the package
-//! would start a server of the machine's own.
+//! The test runs a private server in a host's network namespace, with its own keys and
+//! configuration. It is skipped if openssh-server is not installed. Nothing installs that package,
+//! because it would start a server on the machine itself.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;

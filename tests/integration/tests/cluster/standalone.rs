@@ -1,4 +1,5 @@
-//! Standalone containers outlive their daemon and their node's membership, and restart in order.
+//! Checks that standalone containers outlive their daemon and their node's membership, and restart
+//! in dependency order.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Standalone containers beside a cluster: on its networks, at its ports, through its changes.
+//! Tests standalone containers next to a cluster: on its networks, with published ports, and while
+//! nodes join and leave.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 

@@ -1,5 +1,5 @@
-//! A node's daemon is killed again and again while containers start, stop and are entered, and
-//! images are pulled.
+//! Kills a node's daemon repeatedly while containers start and stop, execs run, and images are
+//! pulled.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Clients over TCP: with a certificate of the administrator's authority, or not at all.
+//! Checks that clients over TCP need a certificate from the administrator's CA.
 
 use std::fs;
 use std::path::Path;
@@ -6,8 +6,7 @@ use std::path::Path;
 use integration::{Lab, booted, program};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 
-/// An authority with a certificate for `name`, as docker's clients and daemons have them. Its
-/// subject is `ann`.
+/// Creates a CA and a certificate for `name` with the subject `ann`, in the files that Docker uses.
 fn certify(folder: &Path, name: &str) {
     fs::create_dir_all(folder).unwrap();
     let key = KeyPair::generate().unwrap();

@@ -1,4 +1,4 @@
-//! Images that cannot be had: the reason says where, which, and what to do.
+//! Checks that when an image cannot be pulled, the error names the node, the image and the fix.
 
 use integration::{LONG, booted, joined, wait_for, wait_until};
 

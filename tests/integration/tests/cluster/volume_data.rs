@@ -1,4 +1,4 @@
-//! The data of volumes: it goes with its task, and nothing replaces it without keeping it.
+//! Checks that a volume's data follows its task, and that replaced data is always retained.
 
 use std::fs;
 use std::path::PathBuf;

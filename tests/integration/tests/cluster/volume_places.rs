@@ -1,4 +1,4 @@
-//! Volumes that change their node because their service asks for another one.
+//! Checks that volumes move when their service has to run on another node.
 
 use std::fs;
 use std::path::PathBuf;

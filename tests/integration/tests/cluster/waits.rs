@@ -1,4 +1,5 @@
-//! Commands that wait end when there is nothing more to wait for, and those that follow follow.
+//! Checks that commands which wait return at the right moment, and that commands which follow keep
+//! following.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! A worker is cut off: its tasks run elsewhere, and the surplus goes when it is back. What has no
-//! other place goes on.
+//! Cuts a worker off. Its tasks must start elsewhere, and the duplicates must stop when it returns.
+//! Tasks that fit nowhere else keep running.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What a worker's images mean on other nodes, and what a prune takes from the cluster.
+//! Tests how far other nodes trust a worker's images, and what a prune removes from the cluster.
 
 use integration::{Host, IMAGE, Registry, SHORT, wait_until};
 

@@ -1,7 +1,5 @@
-//! A container's questions: many at a time, or one after the other.
-//!
-//! Owns: the messages and the loops that send them. Does not know: who answers.
-//! Invariant: only an answer with an address counts.
+//! A DNS client that sends queries in batches or one at a time. Only a response with an address
+//! counts.
 
 use std::fs::File;
 use std::io::{IoSlice, IoSliceMut};
@@ -18,7 +16,7 @@ use nix::unistd::gettid;
 use super::{MEASURED, prefer};
 use crate::network::rig::enter;
 
-/// Questions that are asked in turn.
+/// Queries that are sent in rotation.
 #[derive(Clone)]
 pub(super) struct Questions(Arc<[Vec<u8>]>);
 
@@ -28,7 +26,6 @@ impl Questions {
     }
 }
 
-/// For the address of a name.
 pub(crate) fn question(name: &str) -> Vec<u8> {
     let mut message = vec![0x12, 0x34, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in name.split('.') {
@@ -39,7 +36,7 @@ pub(crate) fn question(name: &str) -> Vec<u8> {
     message
 }
 
-/// Answers a second with [`WINDOW`] questions under way.
+/// Responses per second with [`WINDOW`] queries in flight.
 pub(super) fn rate(namespace: &File, asked: &Questions, core: usize) -> Result<f64> {
     let asked = asked.clone();
     enter(namespace, move || {
@@ -159,9 +156,9 @@ fn check(answer: &[u8]) -> Result<()> {
     Ok(())
 }
 
-/// Questions under way.
+/// The number of queries in flight.
 const WINDOW: usize = 64;
-/// Messages by one call.
+/// The number of messages per system call.
 const BATCH: usize = 32;
 const ANSWER_BYTES: usize = 512;
 const WARM_UP: Duration = Duration::from_millis(300);

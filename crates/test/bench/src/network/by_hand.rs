@@ -1,7 +1,6 @@
-//! What an administrator types for the same packets.
+//! Sets up the same routes and container links with `ip`, as an administrator would.
 //!
-//! Owns: routes and a container's links made with `ip`. Does not know: names, rules, balancers.
-//! Invariant: each is made in new namespaces, as ours is. It tells a slow machine from a slow
+//! Like Shoal's, they are created in new namespaces. This baseline tells a slow machine from a slow
 //! program.
 
 use std::fmt::Write as _;
@@ -14,7 +13,7 @@ use anyhow::Result;
 use super::rig::{address, new_namespace, pair, path_of, run_in};
 use crate::figure::median;
 
-/// Microseconds of so many routes to addresses, with the start of the program.
+/// The microseconds that adding this many routes takes, including the start of `ip`.
 pub(super) fn routes(count: u32) -> Result<f64> {
     let ends = cabled()?;
     let dir = tempfile::tempdir()?;
@@ -30,7 +29,7 @@ pub(super) fn routes(count: u32) -> Result<f64> {
     Ok(begin.elapsed().as_secs_f64() * 1e6)
 }
 
-/// Microseconds, in the middle, until a container's link to one network carries packets.
+/// The median microseconds until a container's link to a network carries packets.
 pub(super) fn container() -> Result<f64> {
     let sandbox = new_namespace()?;
     let mut containers = Vec::new();

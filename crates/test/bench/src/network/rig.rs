@@ -1,7 +1,6 @@
-//! Hosts on one wire, in network namespaces.
+//! Creates hosts on a shared link, in network namespaces.
 //!
-//! Owns: their making. Does not know: what is measured.
-//! Invariant: a namespace goes with the last descriptor of it; nothing is left on the host.
+//! A namespace is destroyed with its last file descriptor, so nothing is left on the machine.
 
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr};
@@ -15,7 +14,7 @@ use datapath::{DataPath, EncryptionMode, NetworkOptions};
 use nix::sched::{CloneFlags, setns, unshare};
 use types::{NetworkDriver, NetworkMapUpdate, NetworkPart, OwnEncryption, OwnPart, PeerPart};
 
-/// The wire, 192.0.2.0/24.
+/// The shared link, 192.0.2.0/24.
 pub(crate) struct Rig {
     pub(super) wire: File,
 }
@@ -36,7 +35,7 @@ impl Rig {
         Ok(Self { wire })
     }
 
-    /// A namespace that is 192.0.2.NUMBER.
+    /// Adds a namespace with the address 192.0.2.NUMBER.
     pub(super) fn plug(&self, number: u32) -> Result<File> {
         let namespace = new_namespace()?;
         pair(&self.wire, &format!("p{number}"), &namespace, "eth0")?;
@@ -140,12 +139,11 @@ pub(crate) fn new_namespace() -> Result<File> {
     })
 }
 
-/// Names a namespace to other programs, which open it as a file of ours, while this one lives.
+/// A path by which other programs can open the namespace while this process lives.
 pub(crate) fn path_of(namespace: &File) -> String {
     format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd())
 }
 
-/// Two ends of a cable.
 pub(super) fn pair(one: &File, name: &str, other: &File, far: &str) -> Result<()> {
     let path = path_of(other);
     run_in(one, &format!("ip link add {name} type veth peer name {far} netns {path}"))

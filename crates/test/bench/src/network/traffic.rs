@@ -1,8 +1,5 @@
-//! Connections and bytes from one namespace to another.
-//!
-//! Owns: the lines that are compared, and the programs at their ends.
-//! Does not know: how figures are shown.
-//! Invariant: both ends of a line and of its peer run the same code.
+//! Sends connections and data from one namespace to another. Every path that is compared runs the
+//! same client and server.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -25,7 +22,7 @@ use super::rig::{
     Host, INGRESS, Rig, enter, host_address, id, network_part, new_namespace, open, pair, run_in,
 };
 
-/// From where, and to what.
+/// A client's namespace, and the address that it connects to.
 #[derive(Debug)]
 pub(super) struct Line {
     from: File,
@@ -43,7 +40,7 @@ pub(super) struct Lines {
     mesh_own: Line,
     mesh_other: Line,
     route: Line,
-    /// Through the other node, which gives the client's address up.
+    /// Through the other node, which replaces the client's address.
     hidden: Line,
     servers: Vec<Server>,
 }
@@ -227,8 +224,7 @@ fn route(host: &Host, client: &File) -> Result<File> {
     Ok(end)
 }
 
-/// Sets up SNAT as other meshes do: the far end sees the node, and the node sees what the client
-/// says.
+/// Sets up SNAT as other routing meshes do, so that the server sees the node's address.
 fn hide(host: &Host) -> Result<()> {
     for line in [
         "ip addr add 10.77.0.101/24 dev bx".to_owned(),
@@ -368,7 +364,7 @@ const PUBLISHED: u16 = 8080;
 const HIDDEN: u16 = 8090;
 /// A network with two tasks and nothing else.
 const PLAIN: u8 = 2;
-/// Asks for every byte back, until the connection ends.
+/// Requests an echo of every byte until the connection closes.
 const ECHO: u64 = u64::MAX;
 const ANSWER: u64 = 70;
 const GIBIBYTE: u64 = 1 << 30;

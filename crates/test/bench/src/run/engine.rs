@@ -1,7 +1,6 @@
-//! The container engines that are compared, behind the same few calls.
+//! Drives the container engines that are compared through one small interface.
 //!
-//! Owns: their command lines and daemons. Does not know: what is timed.
-//! Invariant: each but runc gives a container a writable layer and a place on its default bridge.
+//! All of them except runc give a container a writable layer and attach it to their default bridge.
 
 use std::fs::{self, File};
 use std::os::unix::net::UnixStream;

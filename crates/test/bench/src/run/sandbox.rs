@@ -1,8 +1,7 @@
-//! Mount and network namespaces for one engine.
+//! Gives one container engine its own mount and network namespaces.
 //!
-//! Owns: the process that keeps them. Does not know: engines.
-//! Invariant: an engine sees no socket in the machine's `/run`, and what it writes to its fixed
-//! paths goes with the sandbox.
+//! The engine sees none of the sockets in the machine's `/run`, and whatever it writes to fixed
+//! paths is removed with the sandbox.
 
 use std::ffi::OsStr;
 use std::io::Read;

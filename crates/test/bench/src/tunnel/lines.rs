@@ -1,8 +1,6 @@
-//! Lines through tunnels, and what flows over them.
+//! Connects hosts and containers through tunnels, and measures round trips between them.
 //!
-//! Owns: hosts and containers at both ends, and round trips.
-//! Does not know: whose daemons stand between.
-//! Invariant: a line has carried a packet before it is measured.
+//! Each path carries a packet before it is measured, so that the handshake doesn't count.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
@@ -37,7 +35,7 @@ impl Hosts {
         sender.flow(&self.spaces, inner(2).into(), &self.nodes)
     }
 
-    /// Milliseconds on average, over those of the cable.
+    /// The average milliseconds that the tunnel adds to a round trip.
     pub(super) fn added_round_trip(&self) -> Result<f64> {
         let through = round_trips(&self.spaces, inner(2).into(), ROUND_TRIPS)?;
         let beside = round_trips(&self.spaces, [192, 0, 2, 2].into(), ROUND_TRIPS)?;
@@ -143,7 +141,7 @@ fn trip(client: &UdpSocket) -> Result<()> {
     Ok(())
 }
 
-/// Ends the echo when it is dropped.
+/// Stops the echo server when it is dropped.
 struct Ending(UdpSocket, SocketAddr);
 
 impl Drop for Ending {

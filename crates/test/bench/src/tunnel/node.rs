@@ -1,7 +1,7 @@
-//! One node's daemon, a process of its own.
+//! Starts one node's tunnel process, either Shoal's or boringtun's, configures its peers, and reads
+//! its resource usage.
 //!
-//! Owns: starting ours and the peer's, giving them their peers, and what they cost.
-//! Does not know: what flows through them. Invariant: the process ends with its [`Node`].
+//! The process is stopped when its [`Node`] is dropped.
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -18,14 +18,14 @@ use tunnel::{
 use super::await_that;
 use super::space::Space;
 
-/// Origin of a node's daemon: ours, or the program that it is compared with.
+/// Which implementation a node runs.
 #[derive(Debug, Clone)]
 pub(super) enum Kind {
     Ours,
     Peer(PathBuf),
 }
 
-/// A daemon that runs.
+/// A running tunnel process.
 pub(super) struct Node {
     child: Child,
     kind: Kind,
@@ -37,8 +37,8 @@ pub(super) struct Node {
 }
 
 impl Node {
-    /// In `host`, with its device in `inside`; of the peer's the two must be one. All addresses of
-    /// the tunnel are led to it.
+    /// Starts the process in `host` with its device in `inside`, and routes all tunnel addresses to
+    /// it. For boringtun the two must be the same namespace.
     pub(super) fn start(kind: &Kind, host: &Space, inside: &Space, number: u8) -> Result<Self> {
         let node = Self::start_generation(kind, host, inside, number, 0)?;
         inside.run(&format!("ip addr add {}/32 dev lo", inner(number)))?;
@@ -50,7 +50,8 @@ impl Node {
         Ok(node)
     }
 
-    /// The same with another key, beside what is there; nothing is led to it.
+    /// Starts another process with a new key next to the existing one, without routing anything to
+    /// it.
     pub(super) fn start_generation(
         kind: &Kind,
         host: &Space,
@@ -105,12 +106,12 @@ impl Node {
         self.order(&format!("{public} {endpoint} {}\n\n", inner(other)))
     }
 
-    /// Waits until packets can be sent to all peers at once; of ours only.
+    /// Waits until all peers have a session. Only Shoal's tunnel supports this.
     pub(super) fn await_sessions(&mut self) -> Result<()> {
         self.order("sessions\n")
     }
 
-    /// Peers of which it is not known where they are.
+    /// Adds peers that have no known endpoint.
     pub(super) fn add_silent_peers(&mut self, count: usize) -> Result<()> {
         let line = |number: usize| {
             let mut key = [9; 32];
@@ -124,7 +125,7 @@ impl Node {
         self.order(&format!("{lines}\n"))
     }
 
-    /// Lines for our daemon, which answers when it has done what they say.
+    /// Sends lines to Shoal's tunnel process, and waits until it has applied them.
     fn order(&mut self, lines: &str) -> Result<()> {
         let input = self.child.stdin.as_mut().context("the daemon has no input")?;
         input.write_all(lines.as_bytes())?;
@@ -145,7 +146,7 @@ impl Node {
         format!("/var/run/wireguard/{}.sock", self.link)
     }
 
-    /// The cross-platform configuration protocol.
+    /// Uses WireGuard's cross-platform configuration protocol.
     fn tell(&self, lines: &str) -> Result<()> {
         let mut stream = UnixStream::connect(self.control())?;
         stream.write_all(format!("set=1\n{lines}\n").as_bytes())?;
@@ -157,7 +158,7 @@ impl Node {
         Ok(())
     }
 
-    /// Its own time and the kernel's in its name.
+    /// User and system time.
     pub(super) fn cpu_seconds(&self) -> Result<f64> {
         Ok(crate::cpu::cpu_ms(self.child.id())? / 1e3)
     }

@@ -1,8 +1,5 @@
-//! Keys changed while datagrams pass.
-//!
-//! Owns: two flows of datagrams, one each way, and a change of both nodes' keys meanwhile.
-//! Does not know: how a cluster agrees on it. Invariant: a datagram counts as lost when it was sent
-//! and did not come, once, before all was over.
+//! Rotates both nodes' keys while datagrams flow in each direction, and counts the datagrams that
+//! are lost.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -22,8 +19,8 @@ pub(super) struct DatagramCounts {
     pub(super) lost: u64,
 }
 
-/// A second generation of keys beside the first, each node led to it in its turn, and the first
-/// ended.
+/// Starts a second key generation next to the first, switches each node to it in turn, and stops
+/// the first.
 pub(super) fn change_keys() -> Result<DatagramCounts> {
     let Hosts { spaces, nodes: old } = Hosts::lay(&Kind::Ours, Wire::Segments)?;
     let there = begin(&spaces[0], &spaces[1], 2)?;
@@ -60,6 +57,7 @@ const BYTES: usize = 1300;
 const RATE: u32 = 100_000_000 / 8 / BYTES as u32;
 const TARGET_PORT: u16 = 7777;
 const BEFORE: Duration = Duration::from_millis(500);
-/// Between the two nodes; and as long again until the first generation ends.
+/// The delay between the two nodes' switches. The first generation stops after the same delay
+/// again.
 const SKEW: Duration = Duration::from_millis(300);
 const AFTER: Duration = Duration::from_millis(500);

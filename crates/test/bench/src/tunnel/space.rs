@@ -1,7 +1,5 @@
-//! Network namespaces for both ends.
-//!
-//! Owns: two hosts with a cable. Does not know: what is measured.
-//! Invariant: a namespace goes with the last descriptor of it and the last process in it.
+//! Network namespaces for the two ends of a tunnel. Each is destroyed with its last file descriptor
+//! and its last process.
 
 use std::fs::File;
 
@@ -22,7 +20,7 @@ impl Space {
         Ok(Self(self.0.try_clone()?))
     }
 
-    /// Something that names it to other programs, while this one lives.
+    /// A path by which other programs can open the namespace while this process lives.
     pub(super) fn path(&self) -> String {
         rig::path_of(&self.0)
     }
@@ -40,7 +38,7 @@ impl Space {
     }
 }
 
-/// Two hosts with a cable, 192.0.2.1 and .2.
+/// Two hosts joined by a veth pair, 192.0.2.1 and 192.0.2.2.
 pub(super) fn cabled(wire: Wire) -> Result<[Space; 2]> {
     let hosts = [Space::new()?, Space::new()?];
     hosts[0]

@@ -1,8 +1,5 @@
-//! One stream of TCP through a line.
-//!
-//! Owns: who sends, and what is read of it.
-//! Does not know: what the line is made of. Invariant: what is counted arrived, and was paid for by
-//! the daemons in the same time.
+//! Sends one TCP stream through a tunnel, and measures its throughput and the tunnel processes' CPU
+//! time over the same period.
 
 use std::ffi::OsString;
 use std::io::{Read, Write};
@@ -38,7 +35,7 @@ pub(super) enum Sender {
 }
 
 impl Sender {
-    /// Those that there are here.
+    /// The senders that are available on this machine.
     pub(super) fn all() -> Vec<Self> {
         let mut all = vec![Self::Usual];
         if in_path(IPERF).is_some() {
@@ -71,7 +68,7 @@ fn hosts_congestion_control() -> String {
     read.map_or_else(|_| "unknown".to_owned(), |text| text.trim().to_owned())
 }
 
-/// For a time after a beginning.
+/// Measures after a warm-up.
 fn flow_of_ours(spaces: &[Space; 2], to: IpAddr, nodes: &[Node; 2]) -> Result<Flow> {
     let listener = spaces[1].enter(move || Ok(TcpListener::bind((to, 0))?))?;
     let there = listener.local_addr()?;
@@ -115,7 +112,7 @@ fn flow_of_ours(spaces: &[Space; 2], to: IpAddr, nodes: &[Node; 2]) -> Result<Fl
     Ok(flow(gigabits, seconds, before, after))
 }
 
-/// With its beginning.
+/// Includes the warm-up.
 fn flow_of_iperf(spaces: &[Space; 2], to: IpAddr, nodes: &[Node; 2]) -> Result<Flow> {
     let to = to.to_string();
     let mut server = Command::new(IPERF);

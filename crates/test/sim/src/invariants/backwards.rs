@@ -1,4 +1,4 @@
-//! Nothing goes backwards: index, time, and the states of tasks.
+//! Checks that the log index, the time and the states of tasks never go backwards.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,11 @@
-//! When faults stop, what runs is what is wanted, and nothing else is left.
+//! Checks that once the faults stop, exactly the desired tasks run and nothing else is left over.
 
 use std::collections::BTreeSet;
 
 use state::Snapshot;
 use types::{Service, ServiceId, ServiceMode, TaskState};
 
-/// Each update and each rollback comes to an end, if not a good one.
+/// Every update and rollback must finish, even if it fails.
 pub(crate) fn check_updates(view: &Snapshot) -> Result<(), String> {
     let goes_on = |service: &&std::sync::Arc<Service>| {
         service.update.as_ref().is_some_and(|update| update.state.is_under_way())

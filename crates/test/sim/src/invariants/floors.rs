@@ -1,11 +1,12 @@
-//! Whatever is changed, a service keeps as many containers as it allows itself.
+//! Checks that during any change, a service keeps as many containers running as its update settings
+//! promise.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use state::Snapshot;
 use types::{ServiceId, ServiceMode, ServiceSpec, SlotKey, TaskState, UpdateConfig, UpdateOrder};
 
-/// How many containers each service once had, of those that it still wants.
+/// The number of desired containers that each service has had running.
 #[derive(Default)]
 pub(crate) struct Floors(BTreeMap<ServiceId, u64>);
 
@@ -43,7 +44,7 @@ impl Floors {
     }
 }
 
-/// Tasks that may be away at a time.
+/// The number of tasks that may be down at the same time.
 fn at_once(spec: &ServiceSpec) -> u64 {
     let of = |config: &Option<UpdateConfig>| {
         let config = config.clone().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! A job does no more than it was told, and no more at a time.
+//! Checks that a job exceeds neither its total number of completions nor its concurrency.
 
 use state::Snapshot;
 use types::{ServiceMode, TaskState};

@@ -1,4 +1,4 @@
-//! No acknowledged service is lost.
+//! Checks that no service is lost once its creation has been acknowledged.
 
 use std::collections::BTreeSet;
 

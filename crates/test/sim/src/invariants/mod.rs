@@ -1,6 +1,5 @@
-//! What must hold, each in a file of its own.
-//!
-//! Owns: the list. Invariant: a violation is a sentence that names what it was seen on.
+//! The invariants that the simulation checks, one per file. A violation is returned as a sentence
+//! that names the object concerned.
 
 mod backwards;
 mod converged;

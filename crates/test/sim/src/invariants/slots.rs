@@ -1,4 +1,4 @@
-//! Never more running tasks of a slot than allowed, on nodes that can be reached.
+//! Checks that no slot has more running tasks than it may, counting only reachable nodes.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +6,7 @@ use base::Millis;
 use state::Snapshot;
 use types::{ServiceId, ServiceSpec, SlotKey, Task, TaskState, UpdateConfig, UpdateOrder};
 
-/// For so long a node may be back before its surplus is told to stop.
+/// A node may be back for this long before its surplus tasks are told to stop.
 const JUST_BACK: Millis = Millis::from_secs(5);
 
 /// In the store, a slot has at most one task that is wanted to run; or two, where the older one
@@ -38,7 +38,7 @@ pub(crate) fn check_slots(view: &Snapshot) -> Result<(), String> {
     Ok(())
 }
 
-/// Nobody hears of its node, or has for long enough to tell it to stop.
+/// The task's node is unreachable, or has not been back long enough to be told to stop it.
 fn is_away(view: &Snapshot, task: &Task) -> bool {
     let node = view.node_of(task);
     node.is_some_and(|node| node.is_lost() || node.status.since + JUST_BACK > view.time())

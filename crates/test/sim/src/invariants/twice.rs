@@ -1,11 +1,12 @@
-//! What must never run twice does not, wherever its nodes are.
+//! Checks that a task which must never run twice doesn't, even on nodes that are cut off.
 
 use std::collections::BTreeMap;
 
 use state::Snapshot;
 use types::{ServiceId, SlotKey, TaskId};
 
-/// The slots of such tasks; the store forgets them before their containers are gone.
+/// Remembers the slots of such tasks, because the store forgets them before their containers are
+/// gone.
 #[derive(Default)]
 pub(crate) struct Twice(BTreeMap<TaskId, (ServiceId, SlotKey)>);
 

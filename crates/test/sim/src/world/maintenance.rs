@@ -1,7 +1,5 @@
-//! A cluster without faults in which everything is changed, and its leader all the time.
-//!
-//! Owns: the steps, and the check that no service ever has fewer containers than it allows.
-//! Does not know: services of kinds that have no such number.
+//! A scenario without host failures, in which services are updated and the leader changes all the
+//! time. It checks that no service ever has fewer containers than its settings allow.
 
 use std::sync::Arc;
 
@@ -16,7 +14,7 @@ use super::users::{for_rollback, spec};
 
 const STEPS: u64 = 8;
 const STEP_MAX: Millis = Millis::from_secs(12);
-/// Containers begin and end within tens of milliseconds.
+/// Containers start and stop within tens of milliseconds.
 const LOOK: Duration = Duration::from_millis(20);
 
 impl World {

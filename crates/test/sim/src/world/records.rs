@@ -1,6 +1,4 @@
-//! The records that a world begins with, and its state as text.
-//!
-//! Owns: their values. Invariant: they are the same for every seed.
+//! The records that every simulated cluster starts with, and a text dump of its state.
 
 use super::*;
 

@@ -1,6 +1,7 @@
-//! Scenes of their own, where a seed's faults would seldom play them.
+//! Scripted scenarios for situations that random faults would rarely produce.
 //!
-//! In the library and not among its tests: all loops of the daemon would be compiled once more.
+//! They are in the library because in a test binary all of the daemon's loops would be compiled a
+//! second time.
 
 use state::Change;
 use types::{EndpointSpec, PortSpec, ServiceSpec, wishes};
@@ -40,8 +41,8 @@ pub fn a_leader_that_stands_still_is_replaced_and_believes_it_for_a_while() {
     });
 }
 
-/// Leadership that is lost and won again between two looks is still a change: what could not
-/// be stored in between was dropped, and the nodes must say it again.
+/// Losing and regaining leadership between two checks still counts as a change. Reports that could
+/// not be stored meanwhile were dropped, so the nodes have to send them again.
 pub fn a_leader_that_is_elected_again_at_once_loses_no_report() {
     in_virtual_time(async {
         let mut world = World::new(Plan::new(3)).await;
@@ -100,8 +101,8 @@ pub fn decisions_of_an_earlier_term_are_not_stored() {
     });
 }
 
-/// Of a copied volume whose holder may be the leader, and of `--isolation-stop`. Half of the lease
-/// is left for a busy node, or for another manager that hangs.
+/// Covers the lease of a replicated volume whose standby may be the leader, and that of
+/// `--isolation-stop`. The other half is a margin for a busy node or a hung manager.
 pub fn a_node_with_a_lease_finds_the_next_leader_within_half_of_it() {
     let mut checked = [0, 0];
     for seed in 0..24 {
@@ -134,8 +135,7 @@ pub fn a_node_with_a_lease_finds_the_next_leader_within_half_of_it() {
     assert!(checked.iter().all(|count| *count >= 4), "{checked:?}");
 }
 
-/// Checks that a published port is told to the nodes by itself: no task changes with it, and
-/// nothing else that they would be told for.
+/// Adding a published port changes no task, so nothing else would cause an update to be sent.
 pub fn a_port_more_is_told_at_once_though_no_task_changes() {
     in_virtual_time(async {
         let mut world = World::new(Plan::new(4)).await;

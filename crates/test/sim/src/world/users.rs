@@ -1,7 +1,5 @@
-//! The users of the simulated cluster: services and nodes, as they want them.
-//!
-//! Owns: the choice of services of every kind, and of changes to them.
-//! Does not know: faults. Invariant: acknowledged services are known, and only those.
+//! Simulates the cluster's users, who create, update and remove services of every kind and drain
+//! nodes. A service counts as known only once its creation has been acknowledged.
 
 use std::sync::Arc;
 
@@ -179,7 +177,8 @@ impl World {
         self.write(Change::UpdateNode { id, expect: node.meta.spec_version, spec }).await
     }
 
-    /// All nodes take tasks again, and services that cannot run are mended; whether there were any.
+    /// Reactivates all nodes, and repairs services that cannot run. Returns `true` if there were
+    /// any.
     pub(super) async fn mend(&self) -> bool {
         let mut was_needed = false;
         let view = self.group.committed();

@@ -1,7 +1,5 @@
-//! A database with copied volumes, among hosts that fail.
-//!
-//! Owns: faults that aim at home, holder and leader, and the lines between keepers.
-//! Does not know: what a keeper does. Invariant: every write of every container is checked.
+//! A scenario with a database on replicated volumes. Its faults target the primary, the standby,
+//! the leader and the links between them, and every write of every container is checked.
 
 mod operator;
 
@@ -13,7 +11,7 @@ use crate::disks::Message;
 
 const STEP: Millis = Millis(100);
 
-/// The lines between keepers, which fail apart from those to the managers.
+/// The links between primaries and standbys, which fail independently of those to the managers.
 #[derive(Default)]
 pub(super) struct Lines {
     under_way: Vec<(Millis, Message)>,
@@ -220,8 +218,8 @@ impl World {
         }
     }
 
-    /// The home loses the managers. If it has already, it lives on the holder's word: then it loses
-    /// the holder, which restarts and forgets that word.
+    /// Cuts the primary off from the managers. If it already is, it depends on the standby's lease
+    /// promise, so it is cut off from the standby, which then restarts and forgets that promise.
     fn cut_by_stages(
         &mut self,
         lines: &mut Lines,

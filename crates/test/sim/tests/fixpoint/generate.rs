@@ -1,8 +1,7 @@
-//! Snapshots in the language of fixtures, drawn from a seed.
+//! Generates cluster states in the fixture language from a seed.
 //!
-//! Owns: what is worth drawing: nodes in every state, services of every kind, tasks in every state
-//! that such a cluster can be found in, and some that it hardly can.
-//! Invariant: one seed gives one text.
+//! They cover nodes in every state, services of every kind, and tasks in every state that a cluster
+//! can reach, plus a few unlikely ones.
 
 use std::fmt::Write as _;
 

@@ -1,8 +1,5 @@
-//! All deciders together, on generated snapshots: deciding ends, and then nothing is left to
-//! decide.
-//!
-//! Owns: the properties that must hold at each step and at the end.
-//! Does not know: the loop that drives the deciders in a manager; this is the plainest one.
+//! Runs all deciders together on generated states, in the simplest possible loop. It checks that
+//! they reach a fixpoint, and that each step on the way is valid.
 
 #![allow(clippy::unwrap_used)]
 
@@ -192,7 +189,7 @@ impl Board {
     }
 }
 
-/// No state and no wish of a task goes back, and no task changes its place.
+/// No task's actual or desired state may go backwards, and no task may change its node.
 fn check_forward(before: &Snapshot, after: &Snapshot) -> Result<(), String> {
     for old in before.tasks() {
         let Some(new) = after.task(old.id) else { continue };

@@ -1,4 +1,4 @@
-//! The suite of the clock.
+//! The conformance suite for `Clock`.
 
 use base::Millis;
 use interfaces::Clock;

@@ -1,8 +1,7 @@
-//! What every implementation of a port must do, as functions that panic where it does not.
+//! Conformance suites, which panic if an implementation of an interface breaks its contract.
 //!
-//! Owns: one suite a port, run against its fake here and against the real one beside it, so that
-//! what is found with the fake holds for the real one.
-//! Does not know: any implementation. Invariant: a suite leaves nothing behind.
+//! Each suite runs against both the fake and the real implementation, so that results obtained with
+//! the fake also hold for the real one. A suite leaves nothing behind.
 
 pub mod clock;
 pub mod network;

@@ -1,4 +1,4 @@
-//! The suite of the tasks' network.
+//! The conformance suite for `Network`.
 
 use interfaces::network::{ContainerNetwork, Network};
 

@@ -1,4 +1,4 @@
-//! The suite of the container runtime.
+//! The conformance suite for `Runtime`.
 
 use base::Millis;
 use futures::StreamExt;

@@ -1,9 +1,7 @@
-//! A virtual clock, as each node sees it.
+//! A virtual clock for each simulated node, based on tokio's paused clock.
 //!
-//! Owns: time as tokio's paused clock tells it, how far a node's wall clock is off, and whether the
-//! node's processes stand still.
-//! Does not know: nodes. Invariant: true time moves only when nothing else can; nobody who stands
-//! still gets past [`Gate::pass`].
+//! A node's wall clock can be skewed, and its processes can be suspended with a [`Gate`]. Time
+//! advances only when every task is idle.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -16,8 +14,8 @@ use tokio::time::{Duration, Instant};
 /// 2026-01-01T00:00:00Z: where every run begins.
 const START: Timestamp = Timestamp(1_767_225_600_000);
 
-/// Stops a node's processes where they stand, as SIGSTOP does: what they wait for happens, but they
-/// learn of it only when they go on.
+/// Suspends a node's processes, as SIGSTOP does. Events still happen meanwhile, but the processes
+/// notice them only when they resume.
 #[derive(Clone, Debug)]
 pub struct Gate {
     stopped: watch::Sender<bool>,
@@ -39,7 +37,6 @@ impl Gate {
         *self.stopped.borrow()
     }
 
-    /// Returns at once, or when the node goes on.
     pub async fn pass(&self) {
         // The sender lives as long as `self`.
         let _ = self.stopped.subscribe().wait_for(|stopped| !*stopped).await;

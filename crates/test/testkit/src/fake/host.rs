@@ -1,11 +1,9 @@
-//! Containers and networks of a host that is not there.
+//! A fake host with containers and networks. As on a real host, its containers outlive the daemon
+//! and die with the host.
 //!
-//! Owns: what the host's kernel would: containers that outlive the daemon and die with the host.
-//! Does not know: tasks. Invariant: as the ports say, which the conformance suite sees to.
-//!
-//! Every image exists whose name does not begin with `missing`. A program runs until it is stopped,
-//! unless its first argument is `exit N`: then it ends at once with that code, or with
-//! `exit N after MS` after so many milliseconds.
+//! Every image exists unless its name starts with `missing`. A container runs until it is stopped,
+//! unless its first argument is `exit N`, which exits at once with that code, or `exit N after MS`,
+//! which exits after that many milliseconds.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -48,7 +46,6 @@ struct Inner {
     updated: u64,
 }
 
-/// One host.
 #[derive(Clone)]
 pub struct Host {
     inner: Arc<Mutex<Inner>>,
@@ -60,7 +57,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// A host on which calls fail now and then.
+    /// A host on which calls fail occasionally.
     #[must_use]
     pub fn troubled(random: IdSource, gate: Gate) -> Self {
         Self::new(random, gate, true)
@@ -126,7 +123,7 @@ impl Host {
         self.touch();
     }
 
-    /// Ends the n-th running container by itself.
+    /// Makes the n-th running container exit.
     pub fn end_one(&self, nth: u64, code: i32) {
         let mut inner = self.lock();
         let running: Vec<String> = inner.running();
@@ -140,7 +137,7 @@ impl Host {
         self.touch();
     }
 
-    /// A program ends by itself; its daemon may be there or not.
+    /// Makes a container exit later, whether or not its daemon is running.
     async fn end_later(self, id: String, code: i32, after: Millis) {
         sleep(after.as_duration()).await;
         self.end(&id, code);
@@ -155,7 +152,7 @@ impl Host {
         self.touch();
     }
 
-    /// The shim stops what nobody prolongs.
+    /// Stops the container unless its lease is renewed, as the shim would.
     async fn end_with_lease(self, id: String) {
         let grace = loop {
             let lease = self.lock().leases.get(&id).copied();

@@ -1,9 +1,8 @@
-//! Fakes of the ports that need nothing but the ports.
+//! Fakes for the interfaces: a virtual clock, and a host with containers and networks. Each passes
+//! its interface's conformance suite.
 //!
-//! Owns: a virtual clock, and a host with containers and networks. The store, and links between an
-//! agent and a manager, are models of the simulation: they need the wire and the loops.
-//! Does not know: what is tested with them.
-//! Invariant: each passes the conformance suite of its port.
+//! The models of the store and of the links between nodes are in the `sim` crate, because they need
+//! the wire types and the daemon's loops.
 
 mod clock;
 mod host;
