@@ -1,10 +1,7 @@
-//! Rust code of the wire contracts in `proto/`.
+//! Generates the Rust code for the wire formats in `proto/`.
 //!
-//! Owns: the generator's options. The generated files are checked in, so a build needs neither
-//! protoc nor this crate.
-//! Does not know: what the messages mean.
-//! Invariant: `--check` fails when the checked-in files are not what the generator would write,
-//! or when one of them is left over from a `.proto` that is gone.
+//! The generated files are checked in, so a build needs neither protoc nor this tool. `--check`
+//! fails if they are out of date, or if one is left over from a deleted `.proto` file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -96,7 +93,7 @@ fn with_extension(folder: &Path, extension: &str) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// A folder of this process, removed when dropped.
+/// A temporary directory that is removed when dropped.
 struct Scratch(PathBuf);
 
 impl Scratch {

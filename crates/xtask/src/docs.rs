@@ -1,8 +1,5 @@
-//! The command line reference, generated from the clap definitions of clients/cli.
-//!
-//! Owns: where the generated page lies.
-//! Does not know: any command; an example of the cli crate prints the page.
-//! Invariant: `--check` fails when the page is not what the definitions say.
+//! Generates the command line reference from the CLI's clap definitions. `--check` fails if the
+//! page is out of date.
 
 use std::path::Path;
 

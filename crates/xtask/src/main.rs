@@ -1,8 +1,7 @@
-//! Chores of the repository: `cargo xtask CHORE`, which `--help` lists.
+//! Repository tasks, run as `cargo xtask TASK`: the checks that clippy cannot make, generated
+//! files, packages and benchmarks.
 //!
-//! Owns: the checks that clippy cannot make, the generated files, and how the benchmarks start.
-//! Does not know: anything about clusters; it reads manifests, sources and `ARCHITECTURE.md`.
-//! Invariant: a check never writes, and a file it complains about is named with its line.
+//! A check never writes anything, and it names the file and line of each finding.
 
 mod codegen;
 mod docs;
@@ -100,7 +99,7 @@ impl Mode {
     }
 }
 
-/// Writes `text` to `path`, or in check mode says whether it is there already.
+/// Writes `text` to `path`, or in check mode fails unless the file already has it.
 fn settle(path: &Path, text: &str, mode: Mode) -> Result<()> {
     let old = std::fs::read_to_string(path).unwrap_or_default();
     if old == text {

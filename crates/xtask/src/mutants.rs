@@ -1,9 +1,5 @@
-//! How good the tests of the deciders are: `tests/mutants/list.txt` has faults that they should
-//! find.
-//!
-//! Owns: a copy of the sources, in which one fault after the other is put in and taken out.
-//! Does not know: which test finds one.
-//! Invariant: the repository itself is not changed.
+//! Mutation testing for the deciders. It applies each fault in `tests/mutants/list.txt` to a copy
+//! of the sources, and checks that some test fails. The repository itself is not changed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,9 +14,8 @@ const CHECKS: &[&[&str]] = &[
     &["run", "--bin", "sim", "--", "--seed", "1", "--count", "200"],
 ];
 const VOLUME_CHECKS: &[&[&str]] = &[&["run", "--bin", "sim", "--", "--volumes", "--count", "100"]];
-/// Some faults make loops that do not end.
+/// Some mutations cause endless loops.
 const LIMIT_SECONDS: &str = "600";
-/// Of all faults, in hundredths.
 const FOUND_MIN: usize = 95;
 
 struct Mutant {
@@ -86,7 +81,7 @@ fn parse(text: &str) -> Result<Vec<Mutant>> {
     Ok(mutants)
 }
 
-/// The name of the check that fails.
+/// Returns the name of the first check that fails.
 fn finds(root: &Path, tree: &Path, checks: &[&[&str]]) -> Result<Option<String>> {
     for check in checks {
         let status = Command::new("timeout")

@@ -1,8 +1,7 @@
-//! Makes the Debian package: the program, its systemd unit, completions and licence.
+//! Builds the Debian package with the program, its systemd unit, shell completions and the licence.
 //!
-//! Owns: what lies where in the package, and on which C library it depends.
-//! Does not know: what happens at installation; `deploy/debian` has those scripts.
-//! Invariant: the package installs wherever the C library is as new as the program asks.
+//! The package depends on the oldest C library that the program can run with. The maintainer
+//! scripts are in `deploy/debian`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -103,7 +102,7 @@ fn control(architecture: &str, library: &str) -> String {
     )
 }
 
-/// The newest version of the C library that the program asks for: the linker writes each as a text.
+/// The newest glibc version that the program needs. The linker stores each one as a string.
 fn library_version(program: &[u8]) -> Result<String> {
     let texts = program.split(|byte| *byte == 0);
     let numbers = texts.filter_map(|text| text.strip_prefix(b"GLIBC_"));

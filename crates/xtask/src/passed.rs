@@ -1,9 +1,9 @@
-//! Long test programs that need not run again: nothing of them has changed since they passed.
+//! Remembers slow test programs that have passed, so that they are skipped until something of
+//! theirs changes.
 //!
-//! Owns: the marks below `target/test-passed`, and what they are made of.
-//! Does not know: how a program is run.
-//! Invariant: a program without a mark runs, and so does one of which a file is another: cargo
-//! builds it anew when its sources are, and its data lie in its package or in `proto/`.
+//! A marker in `target/test-passed` lists the size and modification time of the program, the files
+//! of its package, and `proto/`. A program runs again if it has no marker, or if any of those
+//! differ.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-/// Those that take less are not worth a mark.
+/// Faster programs are not worth a marker.
 const LONG: Duration = Duration::from_secs(5);
 
-/// One program as it is now.
+/// The current fingerprint of one test program.
 pub(crate) struct Mark {
     file: PathBuf,
     now: String,
@@ -31,7 +31,7 @@ impl Mark {
         Ok(Self { file, now })
     }
 
-    /// It passed, and nothing of it has changed since.
+    /// `true` if the program has passed and nothing of it has changed since.
     pub(crate) fn is_there(&self) -> bool {
         fs::read_to_string(&self.file).is_ok_and(|before| before == self.now)
     }

@@ -1,8 +1,7 @@
-//! Runs test programs side by side: most of them wait, and one alone would leave cores idle.
+//! Builds the test programs and runs them in parallel. Most of them spend their time waiting, so
+//! running one at a time would leave cores idle.
 //!
-//! Owns: building them, how many run at once, their output and their times.
-//! Does not know: what a program tests.
-//! Invariant: a program that hangs is ended, and counts as failed.
+//! A program that hangs is killed and counts as failed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -214,7 +213,7 @@ fn reasons(output: &str) -> String {
     reasons
 }
 
-/// Runs it with its output in a file; gives whether it passed, and that output.
+/// Runs the program with its output in a file. Returns whether it passed, and the output.
 fn perform_under_limit(program: &Program, args: &[String], log: &Path) -> Result<(bool, String)> {
     fs::create_dir_all(log.parent().context("the log has no folder")?)?;
     let mut output =
@@ -283,7 +282,7 @@ fn summarize(mut outcomes: Vec<Outcome>) -> Result<()> {
     Ok(())
 }
 
-/// They begin first, so that none is left to run alone at the end.
+/// These start first, so that none is left running alone at the end.
 const LONGEST: [&str; 5] =
     ["sim seeds", "runtime containers", "datapath", "netd process", "store managers"];
 /// More than any of them needs on two busy cores.

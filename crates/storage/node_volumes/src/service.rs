@@ -98,7 +98,7 @@ impl VolumeService {
         Ok(self.peers.connect(reply, stream).await?.stream)
     }
 
-    /// The backups of a volume whose home this node is.
+    /// Lists the backups of a volume whose primary is this node.
     pub async fn volume_backups(&self, name: &str) -> Result<Snapshots, Fault> {
         let missing = || {
             Fault::new(ErrorCode::NotFound, format!("this node has no volume {name} of the swarm"))

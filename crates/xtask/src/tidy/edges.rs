@@ -1,8 +1,7 @@
-//! Allowed directions between crates, read from the tables in `ARCHITECTURE.md`.
+//! Checks the dependencies between crates against the tables in `ARCHITECTURE.md`, which is the
+//! only place where the rules are written down.
 //!
-//! Owns: comparing those tables with what `cargo metadata` says.
-//! Does not know: the directions; the document is the only place where they stand.
-//! Invariant: a crate that the document does not name may depend on nothing of ours.
+//! A crate that the tables don't name may not depend on any other crate of the workspace.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -1,8 +1,7 @@
-//! Blanks comments and literals out of Rust source, keeping every line break and column.
+//! Replaces the comments and literals in Rust source with spaces, so that the checks see only code.
 //!
-//! Owns: just enough of Rust's lexical grammar (nested comments, raw strings, lifetimes).
-//! Does not know: syntax; the checks work on the blanked text.
-//! Invariant: the output has exactly as many characters and line breaks as the input.
+//! It knows just enough of Rust's lexical grammar: nested comments, raw strings and lifetimes.
+//! Every line and column stays where it was.
 
 /// `text` with the content of comments, strings and characters replaced by spaces.
 pub(crate) fn blank(text: &str) -> String {

@@ -1,8 +1,5 @@
-//! The core's clippy configuration must repeat every ban of the workspace's.
-//!
-//! Owns: comparing `clippy.toml` with `crates/core/clippy.toml`.
-//! Does not know: what the bans are.
-//! Invariant: clippy reads only the nearest file, so what is missing there is not enforced.
+//! Checks that `crates/core/clippy.toml` repeats every ban in the workspace's `clippy.toml`. Clippy
+//! reads only the nearest file, so a ban that is missing there is not enforced.
 
 use std::path::Path;
 

@@ -1,8 +1,5 @@
-//! Rules for the manifests: versions, lints and licence come from the workspace.
-//!
-//! Owns: what every `Cargo.toml` of the workspace must say.
-//! Does not know: the directions between crates, which are `edges`.
-//! Invariant: no version number stands in a member's manifest.
+//! Checks that every crate's manifest takes its versions, lints and licence from the workspace, and
+//! that the workspace lists no unused dependency.
 
 use std::collections::BTreeSet;
 use std::path::Path;

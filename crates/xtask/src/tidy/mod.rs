@@ -1,8 +1,5 @@
-//! The rules of the repository that clippy cannot check.
-//!
-//! Owns: running every check over every file and printing what breaks a rule.
-//! Does not know: the rules themselves; each lives in a module of its own.
-//! Invariant: all findings are printed, not only the first, and any finding fails the run.
+//! Checks the repository's rules that clippy cannot. Each rule has its own module. All findings are
+//! printed, and any finding fails the run.
 
 mod edges;
 mod lexer;
@@ -17,7 +14,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use cargo_metadata::{Metadata, MetadataCommand};
 
-/// A broken rule: where, and what would be right.
+/// A violation of a rule, with its location and the fix.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Finding {
     file: PathBuf,

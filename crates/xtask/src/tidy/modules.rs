@@ -1,8 +1,5 @@
-//! Orphan files: sources that no module declaration leads to.
-//!
-//! Owns: following `mod` lines and `include!` from the targets that cargo knows.
-//! Does not know: macros that make modules; there are none here.
-//! Invariant: each `.rs` file of a package is reached, or named in a finding.
+//! Finds `.rs` files that are never compiled, by following `mod` and `include!` from each of
+//! cargo's targets. It doesn't expand macros.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -108,7 +105,7 @@ fn quoted(line: &str) -> Option<&str> {
     line.split('"').nth(1)
 }
 
-/// Source folders are never this deep; it stops a loop of links.
+/// Source directories are never this deep. The limit stops a symlink loop.
 const DEPTH_MAX: usize = 16;
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
-//! Rules for one source file: sizes, module docs, leftovers, biased selects.
+//! Checks a single source file: the limits on lines, functions and files, the module doc, leftover
+//! markers, and biased selects.
 //!
-//! Owns: the limits on lines, functions and files, and the list of words that may not stay.
-//! Does not know: the file system or other files.
-//! Invariant: test code is bound by the line width and the bans, not by the sizes.
+//! Test code must keep to the line width and the bans, but may be longer.
 
 use std::path::Path;
 
