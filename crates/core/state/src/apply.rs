@@ -4,6 +4,13 @@
 //! Does not know: where a change set comes from, beyond its author's tag.
 //! Invariant: a refused atom leaves no trace, and every manager refuses the same ones.
 
+mod connection;
+mod data;
+pub(crate) mod encryption;
+pub(crate) mod network;
+mod service;
+mod survival;
+
 use std::sync::Arc;
 
 use base::{IdSource, Timestamp};

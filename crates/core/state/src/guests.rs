@@ -9,8 +9,8 @@ use types::{
     ErrorCode, Fault, Guest, Network, NetworkId, NodeId, TaskId, is_servable_name, limits,
 };
 
+use crate::apply::network::{Cursors, check_apart, conflict};
 use crate::apply::{Refusal, Stamp, missing};
-use crate::apply_network::{Cursors, check_apart, conflict};
 use crate::{Event, Resting, Snapshot};
 
 /// The first format level whose managers know guests.

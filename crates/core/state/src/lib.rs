@@ -6,12 +6,6 @@
 //! and no randomness, so every manager that applies the same changes has the same state.
 
 mod apply;
-mod apply_connection;
-mod apply_data;
-mod apply_encryption;
-mod apply_network;
-mod apply_service;
-mod apply_survival;
 mod change;
 mod decide;
 mod event;

@@ -12,7 +12,7 @@ use types::{
     SlotKey, Tally, Task, TaskId,
 };
 
-use crate::apply_encryption::{encryption, is_of_generation};
+use crate::apply::encryption::{encryption, is_of_generation};
 use crate::{Holder, Resting, Snapshot};
 
 /// Collects records in any order.

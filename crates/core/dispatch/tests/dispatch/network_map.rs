@@ -1,7 +1,6 @@
 //! What nodes are told of their networks: after any history of increments a node knows what one
 //! full update would tell it, and silence empties no service.
 
-#![allow(clippy::unwrap_used)] // helpers of tests, outside a test function
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;

@@ -10,8 +10,8 @@ use types::{
     Connection, ErrorCode, Fault, NetworkDriver, NetworkId, Slot, Task, TaskId, TaskState, limits,
 };
 
+use crate::apply::network::{Cursors, check_apart, conflict};
 use crate::apply::{Refusal, Stamp, missing};
-use crate::apply_network::{Cursors, check_apart, conflict};
 use crate::{Event, Resting, Snapshot};
 
 impl Snapshot {

@@ -1,5 +1,4 @@
 //! A cluster that goes on with one of its managers.
-#![allow(clippy::unwrap_used)]
 
 use testkit::{fixture, node_id};
 use types::{ManagerStatus, NodeRole};

@@ -1,6 +1,5 @@
 //! What stands on a service because of what nodes say of ports and paths.
 
-#![allow(clippy::unwrap_used)] // helpers of tests, outside a test function
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

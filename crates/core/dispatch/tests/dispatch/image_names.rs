@@ -1,5 +1,4 @@
 //! Who may give, change, withdraw and prune the name of an image.
-#![allow(clippy::unwrap_used)]
 
 use dispatch::{decide_images, decide_name, decide_offer, decide_prune, decide_withdrawal};
 use state::{Author, Change, Restore, Snapshot};

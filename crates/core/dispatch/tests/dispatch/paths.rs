@@ -1,6 +1,5 @@
 //! What is said of paths between nodes, made of what each of them has found.
 
-#![allow(clippy::unwrap_used)] // helpers of tests, outside a test function
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;

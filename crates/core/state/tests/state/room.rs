@@ -1,5 +1,4 @@
 //! What a nearly full disk refuses, and what it does not.
-#![allow(clippy::unwrap_used)]
 
 use std::sync::Arc;
 

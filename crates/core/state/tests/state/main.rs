@@ -1,0 +1,7 @@
+//! Tests of the replicated state, in one binary so that it is linked only once.
+
+#![allow(clippy::unwrap_used)] // test helpers unwrap outside of test functions
+
+mod apply;
+mod reform;
+mod room;
