@@ -19,9 +19,9 @@ use crate::client::{Daemon, ListFilters};
 use crate::commands::task::{PsOptions, TaskRow};
 use crate::commands::{now, print_line};
 use crate::error::CliError;
-use crate::judge::{Judge, Outcome, TaskView, Verdict};
 use crate::output::status::one_line;
 use crate::records;
+use crate::wait::{Judge, Outcome, TaskView, Verdict};
 
 /// Waits for the service `id`, called `name` in the texts.
 pub(crate) async fn wait(

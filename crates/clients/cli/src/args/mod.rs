@@ -137,7 +137,7 @@ pub(crate) struct ListFormat {
 pub(crate) struct Filters {
     /// Only list what matches; may be given several times
     #[arg(short, long = "filter", value_name = "KEY=VALUE")]
-    #[arg(value_parser = crate::values::parse_filter)]
+    #[arg(value_parser = crate::flags::values::parse_filter)]
     pub(crate) filters: Vec<(String, String)>,
 }
 
@@ -146,7 +146,7 @@ pub(crate) struct Filters {
 pub(crate) struct Pruning {
     /// Only remove what matches; may be given several times
     #[arg(long = "filter", value_name = "KEY=VALUE")]
-    #[arg(value_parser = crate::values::parse_filter)]
+    #[arg(value_parser = crate::flags::values::parse_filter)]
     filters: Vec<(String, String)>,
     /// Do not ask
     #[arg(long)]
@@ -169,7 +169,7 @@ impl Pruning {
 }
 
 fn force_or_filter(text: &str) -> Result<Option<(String, String)>, String> {
-    if text.is_empty() { Ok(None) } else { crate::values::parse_filter(text).map(Some) }
+    if text.is_empty() { Ok(None) } else { crate::flags::values::parse_filter(text).map(Some) }
 }
 
 /// How objects are inspected.

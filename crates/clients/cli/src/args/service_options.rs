@@ -11,8 +11,8 @@ use clap::{ArgAction, ValueEnum};
 use types::{EndpointMode, FailureAction, NetworkAttachment, UpdateOrder};
 
 use super::task::{Changes, Container, Lists};
-use crate::networking::{Publish, parse_endpoint_mode, parse_network, parse_publish};
-use crate::values::{
+use crate::flags::networking::{Publish, parse_endpoint_mode, parse_network, parse_publish};
+use crate::flags::values::{
     parse_bytes, parse_command, parse_cpus, parse_duration, parse_label, parse_preference,
 };
 

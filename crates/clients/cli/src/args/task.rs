@@ -8,8 +8,10 @@ use base::Millis;
 use clap::ArgAction;
 use types::{DeviceRequest, FileReference, Mount, Ulimit};
 
-use crate::mounts::{Device, parse_device, parse_file, parse_gpus, parse_mount, parse_ulimit};
-use crate::values::{parse_bytes, parse_duration, parse_label, parse_swap};
+use crate::flags::mounts::{
+    Device, parse_device, parse_file, parse_gpus, parse_mount, parse_ulimit,
+};
+use crate::flags::values::{parse_bytes, parse_duration, parse_label, parse_swap};
 
 /// Options of one value: `create` sets them, `update` changes those that are given.
 #[derive(clap::Args, Debug, Default)]

@@ -17,8 +17,8 @@ use types::{DataContent, ImageName, Ulimit};
 
 use super::values::{self, STDOUT};
 use crate::error::CliError;
-use crate::spec::environment;
-use crate::values::{parse_bytes, parse_label};
+use crate::flags::spec::environment;
+use crate::flags::values::{parse_bytes, parse_label};
 
 /// Options that `compose build` has too.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -100,7 +100,7 @@ pub(crate) struct Request {
     #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) shm_size: Option<u64>,
     /// Limit of each RUN, such as nofile=1024:2048
-    #[arg(long, value_name = "LIMIT", value_parser = crate::mounts::parse_ulimit)]
+    #[arg(long, value_name = "LIMIT", value_parser = crate::flags::mounts::parse_ulimit)]
     pub(crate) ulimit: Vec<Ulimit>,
     /// A folder, the URL of a git repository or an archive, or - for an archive or a Dockerfile
     pub(crate) context: String,

@@ -14,7 +14,7 @@ use crate::project::read_file;
 pub(super) const STDOUT: &str = "/dev/stdout";
 
 fn pairs(text: &str) -> Result<BTreeMap<String, String>, String> {
-    crate::mounts::fields(text)?.iter().map(|field| parse_pair(field)).collect()
+    crate::flags::mounts::fields(text)?.iter().map(|field| parse_pair(field)).collect()
 }
 
 pub(super) fn parse_pair(text: &str) -> Result<(String, String), String> {

@@ -26,7 +26,7 @@ pub(crate) struct Prune {
     all: bool,
     /// Keep so much of the cache
     #[arg(long, visible_alias = "keep-storage", value_name = "BYTES", default_value = "0")]
-    #[arg(value_parser = crate::values::parse_bytes)]
+    #[arg(value_parser = crate::flags::values::parse_bytes)]
     reserved_space: u64,
     #[command(flatten)]
     pruning: Pruning,

@@ -18,8 +18,8 @@ use docker_api::escaped;
 use super::{copy, exec, inside, inspect};
 use crate::args::Pruning;
 use crate::client::{self, Daemon, Host};
-use crate::create::CreateOptions;
 use crate::error::CliError;
+use crate::flags::create::CreateOptions;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {

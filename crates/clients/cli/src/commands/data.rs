@@ -16,8 +16,8 @@ use super::{Failures, now, print_inspected, print_line, wanted};
 use crate::args::{Filters, InspectFormat, ListFormat};
 use crate::client::Daemon;
 use crate::error::CliError;
+use crate::flags::values::parse_label;
 use crate::output::{List, Row, human, row_of};
-use crate::values::parse_label;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {

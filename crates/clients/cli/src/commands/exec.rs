@@ -13,10 +13,10 @@ use serde_json::json;
 
 use super::session::{Session, ended_with, window};
 use crate::client::Daemon;
-use crate::create::Streams;
 use crate::detach_keys::DetachKeys;
 use crate::error::CliError;
-use crate::spec::environment;
+use crate::flags::create::Streams;
+use crate::flags::spec::environment;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Exec {

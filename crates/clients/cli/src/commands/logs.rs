@@ -17,8 +17,8 @@ use types::ErrorCode;
 use super::now;
 use crate::client::{Daemon, piece, request};
 use crate::error::CliError;
+use crate::flags::values::parse_duration;
 use crate::output::human;
-use crate::values::parse_duration;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Logs {

@@ -4,8 +4,6 @@
 //! Does not know: sockets and templates.
 //! Invariant: several names on one command line are all tried; the errors are printed at the end.
 
-mod authority;
-mod backup_schedule;
 pub(crate) mod build;
 pub(crate) mod builder;
 pub(crate) mod compose;
@@ -23,11 +21,9 @@ pub(crate) mod login;
 pub(crate) mod logs;
 pub(crate) mod network;
 mod network_check;
-mod network_key;
 pub(crate) mod node;
 mod pin;
 mod released;
-mod restore;
 pub(crate) mod service;
 mod service_stats;
 mod session;

@@ -20,10 +20,10 @@ use super::{Failures, asked, confirmed, print_inspected, print_line, released, u
 use crate::args::InspectFormat;
 use crate::args::{Filters, ListFormat, Pruning};
 use crate::client::{Daemon, ListFilters};
-use crate::create::network::Endpoint;
 use crate::error::CliError;
+use crate::flags::create::network::Endpoint;
+use crate::flags::values::parse_label;
 use crate::output::{List, Row, human, row_of};
-use crate::values::parse_label;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {

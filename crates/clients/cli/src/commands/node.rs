@@ -16,8 +16,8 @@ use super::{Failures, print, print_inspected, print_line, unknown_filter};
 use crate::args::{Filters, InspectFormat, ListFormat};
 use crate::client::{Daemon, ListFilters};
 use crate::error::CliError;
+use crate::flags::values::parse_label;
 use crate::output::{List, Row, human, pretty, row_of};
-use crate::values::parse_label;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {

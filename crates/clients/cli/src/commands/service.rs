@@ -23,11 +23,12 @@ use crate::args::service_options::{Create, Update, Waiting};
 use crate::args::{Filters, InspectFormat, ListFormat};
 use crate::client::{Daemon, ListFilters};
 use crate::error::CliError;
-use crate::mounts::UNKNOWN;
+use crate::flags::mounts::UNKNOWN;
+use crate::flags::spec;
+use crate::flags::values::parse_scale;
 use crate::output::ports::published_ports;
 use crate::output::{List, Row, human, pretty, row_of};
-use crate::values::parse_scale;
-use crate::{progress, records, spec};
+use crate::{progress, records};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
@@ -55,7 +56,7 @@ pub(crate) enum Command {
     /// Move tasks from crowded nodes to others
     Rebalance(Switch),
     /// Make a service of tasks that are newer than the file of a restore; they run on
-    Adopt(super::restore::Adopt),
+    Adopt(super::swarm::backup::Adopt),
     /// Remove services
     #[command(visible_alias = "remove")]
     Rm(Rm),
@@ -151,7 +152,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
             switch(daemon, &args, |spec: &mut ServiceSpec| spec.task.force_update += 1).await
         }
         Command::Rebalance(args) => rebalance(daemon, &args).await,
-        Command::Adopt(args) => super::restore::adopt(daemon, &args).await,
+        Command::Adopt(args) => super::swarm::backup::adopt(daemon, &args).await,
         Command::Rm(args) => rm(daemon, &args).await,
         Command::Stats(args) => super::service_stats::run(daemon, &args).await,
         Command::Logs(args) => logs::run(daemon, &args).await,

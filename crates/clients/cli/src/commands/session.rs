@@ -20,9 +20,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::client::Daemon;
-use crate::create::Streams;
 use crate::detach_keys::DetachKeys;
 use crate::error::{CliError, Exit};
+use crate::flags::create::Streams;
 
 /// Passed on to a task, which must outlive the terminal of whoever looks at it.
 pub(super) const ENDING_SIGNALS: &[Signal] = &[SIGINT, SIGTERM];

@@ -39,7 +39,7 @@ pub(crate) struct SystemPrune {
     #[command(flatten)]
     common: Prune,
     /// Only remove what matches: label, label! or until
-    #[arg(long, value_name = "KEY=VALUE", value_parser = crate::values::parse_filter)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = crate::flags::values::parse_filter)]
     filter: Vec<(String, String)>,
     /// Anonymous volumes that no container uses too
     #[arg(long)]

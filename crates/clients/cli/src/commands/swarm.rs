@@ -4,6 +4,11 @@
 //! Does not know: how a cluster is made.
 //! Invariant: settings that were not given are those that the cluster has, or the defaults.
 
+pub(super) mod backup;
+pub(super) mod backup_schedule;
+mod ca;
+mod network_key;
+
 use std::time::Duration;
 
 use base::Millis;
@@ -12,11 +17,11 @@ use docker_api::escaped;
 use docker_api::object::{self, Info};
 use types::{ClusterSpec, ErrorCode};
 
-use super::{authority, network_key, print, print_line, restore};
+use super::{print, print_line};
 use crate::client::Daemon;
 use crate::error::CliError;
+use crate::flags::values::parse_duration;
 use crate::output::status::{Elsewhere, StatusLine};
-use crate::values::parse_duration;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {
@@ -41,9 +46,9 @@ pub(crate) enum Command {
     /// Write the whole cluster to one encrypted file, once or on a schedule
     ///
     /// Example: shoal swarm backup --schedule @daily --key-file swarm.key /mnt/backup/swarm
-    Backup(restore::Backup),
+    Backup(backup::Backup),
     /// Bring a cluster back from its file, with this node as the only manager
-    Restore(restore::Restore),
+    Restore(backup::Restore),
     /// Follow a restored cluster at its new address; containers and volumes stay
     Rejoin {
         /// Address of the restored manager
@@ -265,11 +270,11 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
         Command::RotateNetworkKey(args) => network_key::rotate(daemon, &args).await,
         Command::UnlockKey(args) => unlock_key(daemon, &args).await,
         Command::Unlock => unlock(daemon).await,
-        Command::Ca(args) => authority::run(daemon, &args).await,
-        Command::Backup(args) => restore::backup(daemon, &args).await,
-        Command::Restore(args) => restore::restore(daemon, &args).await,
-        Command::Rejoin { address } => restore::rejoin(daemon, &address).await,
-        Command::Unknown { remove } => restore::unknown(daemon, remove.as_deref()).await,
+        Command::Ca(args) => ca::run(daemon, &args).await,
+        Command::Backup(args) => backup::backup(daemon, &args).await,
+        Command::Restore(args) => backup::restore(daemon, &args).await,
+        Command::Rejoin { address } => backup::rejoin(daemon, &address).await,
+        Command::Unknown { remove } => backup::unknown(daemon, remove.as_deref()).await,
     }
 }
 

@@ -196,7 +196,7 @@ pub(super) async fn info(
     }
     if format.is_none()
         && info.swarm.control_available
-        && let Some(line) = super::backup_schedule::info_line(daemon).await
+        && let Some(line) = super::swarm::backup_schedule::info_line(daemon).await
     {
         print(&format!(" {line}\n"))?;
     }

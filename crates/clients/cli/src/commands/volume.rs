@@ -17,8 +17,8 @@ use super::{Failures, confirmed, print_inspected, print_line, unknown_filter, wa
 use crate::args::{Filters, InspectFormat, ListFormat, Pruning};
 use crate::client::{Daemon, ListFilters};
 use crate::error::CliError;
+use crate::flags::values::parse_label;
 use crate::output::{List, Row, human, row_of};
-use crate::values::parse_label;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Command {

@@ -9,7 +9,7 @@ use types::{
     MountKind, TmpfsOptions, Ulimit,
 };
 
-use crate::values::parse_bytes;
+use crate::flags::values::parse_bytes;
 
 /// Fields between commas; one in quotes may hold some itself.
 pub(crate) fn fields(text: &str) -> Result<Vec<String>, String> {

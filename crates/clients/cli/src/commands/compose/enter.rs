@@ -13,9 +13,9 @@ use super::converge::Policy;
 use crate::commands::container::attach::Foreground;
 use crate::commands::session::{ALL_SIGNALS, ended_with, window};
 use crate::commands::{copy, exec, print_line};
-use crate::create::Streams;
 use crate::detach_keys::DetachKeys;
 use crate::error::CliError;
+use crate::flags::create::Streams;
 
 /// Options that `exec` and `run` share.
 #[derive(clap::Args, Debug)]

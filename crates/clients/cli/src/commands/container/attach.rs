@@ -17,9 +17,9 @@ use crate::client::{Daemon, read, request};
 use crate::commands::session::{
     ALL_SIGNALS, ENDING_SIGNALS, Session, check_terminal, ended_with, window,
 };
-use crate::create::Streams;
 use crate::detach_keys::DetachKeys;
 use crate::error::CliError;
+use crate::flags::create::Streams;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Start {

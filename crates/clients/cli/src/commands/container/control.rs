@@ -13,9 +13,9 @@ use serde_json::{Value as Json, json};
 use super::path_of;
 use crate::client::{Daemon, query};
 use crate::commands::{Failures, print_line, print_warnings};
-use crate::create::merged;
-use crate::create::resources::Resources;
 use crate::error::CliError;
+use crate::flags::create::merged;
+use crate::flags::create::resources::Resources;
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Names {

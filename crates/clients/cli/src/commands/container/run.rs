@@ -16,9 +16,9 @@ use super::path_of;
 use crate::client::{Daemon, query};
 use crate::commands::session::{ALL_SIGNALS, check_terminal, ended_with, window};
 use crate::commands::{image, print_line, print_warnings};
-use crate::create::{CreateOptions, Pull, Streams};
 use crate::detach_keys::DetachKeys;
 use crate::error::{CliError, Exit};
+use crate::flags::create::{CreateOptions, Pull, Streams};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Run {

@@ -10,7 +10,7 @@ use types::{IpamPool, NetworkDriver, NetworkSpec};
 use super::Side;
 use crate::commands::network::Create;
 use crate::error::CliError;
-use crate::values::labels;
+use crate::flags::values::labels;
 
 pub(super) fn of(args: &Create) -> Result<(NetworkSpec, Side), CliError> {
     let driver = NetworkDriver::from_name(&args.driver).ok_or_else(|| {

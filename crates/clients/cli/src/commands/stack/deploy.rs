@@ -16,9 +16,9 @@ use crate::args::service_options::Waiting;
 use crate::client::Daemon;
 use crate::commands::{now, print_line, session};
 use crate::error::CliError;
-use crate::judge::{Judge, Outcome};
 use crate::output::board::{Board, Progress};
 use crate::progress;
+use crate::wait::{Judge, Outcome};
 
 #[derive(clap::Args, Debug)]
 pub(crate) struct Deploy {

@@ -13,13 +13,13 @@ use http::{HeaderValue, Method, Response};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::stack::compare;
-use super::swarm::Addresses;
-use super::{print, print_line};
+use super::Addresses;
 use crate::client::{Daemon, piece, query, read, request};
+use crate::commands::stack::compare;
+use crate::commands::{print, print_line};
 use crate::error::CliError;
+use crate::flags::spec::environment::read_text;
 use crate::output::table::align;
-use crate::spec::environment::read_text;
 
 const UNKNOWN: &str = "/shoal/swarm/unknown";
 /// Nodes that know the address try it again within this time.
@@ -165,7 +165,7 @@ pub(super) async fn restore(daemon: &mut Daemon, args: &Restore) -> Result<(), C
     let (from, file) = source(args)?;
     let key = match &args.key_file {
         Some(path) => read_text("--key-file", path)?,
-        None => super::login::secret("Enter the key of the file: ")?,
+        None => crate::commands::login::secret("Enter the key of the file: ")?,
     };
     let (addresses, availability) =
         (&args.addresses, args.addresses.availability.to_possible_value());
@@ -228,7 +228,7 @@ pub(super) async fn unknown(daemon: &mut Daemon, remove: Option<&str>) -> Result
     Ok(())
 }
 
-pub(super) async fn adopt(daemon: &mut Daemon, args: &Adopt) -> Result<(), CliError> {
+pub(crate) async fn adopt(daemon: &mut Daemon, args: &Adopt) -> Result<(), CliError> {
     let service = &args.service;
     let path = format!("{UNKNOWN}/{}", escaped(service));
     let templates: Value = daemon.get(&path).await?;
@@ -239,7 +239,7 @@ pub(super) async fn adopt(daemon: &mut Daemon, args: &Adopt) -> Result<(), CliEr
     // Scripts were written before there was a question; running the command is their answer.
     if args.force || !std::io::stdin().is_terminal() {
         eprintln!("{differences}");
-    } else if !super::confirmed(&differences)? {
+    } else if !crate::commands::confirmed(&differences)? {
         return Ok(());
     }
     let shown = templates["Fingerprint"].as_str().unwrap_or_default();

@@ -8,10 +8,10 @@ use docker_api::object::ClusterBackupStatus;
 use http::Method;
 use serde_json::Value;
 
-use super::print_line;
-use super::restore::{Backup, read_or_create_key, send};
-use super::volume::cluster::age;
+use super::backup::{Backup, read_or_create_key, send};
 use crate::client::{Daemon, query, read};
+use crate::commands::print_line;
+use crate::commands::volume::cluster::age;
 use crate::error::CliError;
 
 const SCHEDULE: &str = "/shoal/swarm/backup/schedule";
@@ -68,7 +68,7 @@ pub(super) async fn status(daemon: &mut Daemon) -> Result<(), CliError> {
 }
 
 /// The line of `shoal info`; `None` without a schedule.
-pub(super) async fn info_line(daemon: &mut Daemon) -> Option<String> {
+pub(crate) async fn info_line(daemon: &mut Daemon) -> Option<String> {
     let status = tokio::time::timeout(INFO_LIMIT, daemon.get(SCHEDULE)).await.ok()?;
     let status: ClusterBackupStatus = Option::flatten(status.ok())?;
     let failure = status.error.as_ref().map(|why| format!("; the last attempt failed: {why}"));

@@ -5,10 +5,10 @@
 
 use docker_api::object::{Node, Swarm};
 
-use super::follow::{Waiting, follow};
-use super::print_line;
-use super::swarm::change;
+use super::change;
 use crate::client::Daemon;
+use crate::commands::follow::{Waiting, follow};
+use crate::commands::print_line;
 use crate::commands::swarm::Ca;
 use crate::error::CliError;
 

@@ -4,9 +4,9 @@
 
 use docker_api::object::NetworkKeys;
 
-use super::follow::{Waiting, follow};
-use super::print_line;
 use crate::client::Daemon;
+use crate::commands::follow::{Waiting, follow};
+use crate::commands::print_line;
 use crate::commands::swarm::RotateNetworkKey;
 use crate::error::CliError;
 

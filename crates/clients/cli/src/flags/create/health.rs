@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Value as Json, json};
 
 use super::merged;
-use crate::values::parse_duration;
+use crate::flags::values::parse_duration;
 
 #[derive(clap::Args, Debug, Serialize)]
 #[command(next_help_heading = "Health")]

@@ -12,9 +12,9 @@ use types::DeviceRequest;
 
 use super::{as_map, listed, merged, parse_pair};
 use crate::error::CliError;
-use crate::mounts::{Device, parse_device, parse_gpus};
-use crate::spec::environment::read_text;
-use crate::values::parse_label;
+use crate::flags::mounts::{Device, parse_device, parse_gpus};
+use crate::flags::spec::environment::read_text;
+use crate::flags::values::parse_label;
 
 #[derive(clap::Args, Debug, Serialize)]
 #[command(next_help_heading = "Privileges and isolation")]

@@ -21,8 +21,8 @@ use serde_json::{Map, Value as Json, json};
 use types::{ImageName, Labels};
 
 use crate::error::CliError;
-use crate::spec::environment;
-use crate::values::{labels, parse_label};
+use crate::flags::spec::environment;
+use crate::flags::values::{labels, parse_label};
 
 #[derive(clap::Args, Debug)]
 #[command(disable_help_flag = true, args_override_self = true)]

@@ -13,8 +13,8 @@ use serde_json::{Map, Value as Json, json};
 use super::ports::{Bindings, parse_expose, parse_publish, unbracketed};
 use super::{listed, merged, parse_pair};
 use crate::error::CliError;
-use crate::mounts::fields;
-use crate::values::labels;
+use crate::flags::mounts::fields;
+use crate::flags::values::labels;
 
 #[derive(clap::Args, Debug, Serialize)]
 #[command(next_help_heading = "Networks")]

@@ -5,7 +5,7 @@
 
 use std::net::IpAddr;
 
-use crate::networking::{protocol, range};
+use crate::flags::networking::{protocol, range};
 
 /// The ports of one option.
 #[derive(Clone, Debug)]

@@ -10,8 +10,8 @@ use serde_json::{Value as Json, json};
 use types::Ulimit;
 
 use super::merged;
-use crate::mounts::parse_ulimit;
-use crate::values::{parse_bytes, parse_cpus, parse_swap};
+use crate::flags::mounts::parse_ulimit;
+use crate::flags::values::{parse_bytes, parse_cpus, parse_swap};
 
 // The part that `update` can change.
 #[derive(clap::Args, Debug, Serialize)]

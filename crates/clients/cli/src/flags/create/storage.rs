@@ -12,8 +12,8 @@ use types::{Mount, MountKind};
 
 use super::{as_map, listed, merged, parse_pair};
 use crate::error::CliError;
-use crate::mounts::parse_mount;
-use crate::values::{labels, parse_bytes, parse_label};
+use crate::flags::mounts::parse_mount;
+use crate::flags::values::{labels, parse_bytes, parse_label};
 
 #[derive(clap::Args, Debug, Serialize)]
 #[command(next_help_heading = "Storage and logs")]

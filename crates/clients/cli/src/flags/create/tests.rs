@@ -10,7 +10,7 @@ use serde_json::{Value as Json, json};
 
 use super::ports::parse_publish;
 use crate::commands::container::run::Run;
-use crate::values::parse_command;
+use crate::flags::values::parse_command;
 
 /// Parts of the command lines that are treated otherwise, and why.
 const EXCEPTIONS: &[(&str, &str)] = &[

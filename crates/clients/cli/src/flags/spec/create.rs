@@ -15,7 +15,7 @@ use super::apply_common;
 use super::{environment, task};
 use crate::args::service_options::Create;
 use crate::error::CliError;
-use crate::values::labels;
+use crate::flags::values::labels;
 
 pub(crate) fn create(args: &Create) -> Result<ServiceSpec, CliError> {
     let (image, arguments) = args

@@ -9,7 +9,7 @@ use types::{FileReference, Healthcheck, LogDriver, Privileges, ServiceSpec};
 use super::{insert, set};
 use crate::args::task::{Changes, Container, Lists};
 use crate::error::CliError;
-use crate::mounts::Device;
+use crate::flags::mounts::Device;
 
 pub(super) fn apply(spec: &mut ServiceSpec, options: &Container) -> Result<(), CliError> {
     let container = &mut spec.task.container;

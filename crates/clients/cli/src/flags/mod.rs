@@ -1,0 +1,10 @@
+//! Parses the values of command-line flags and turns them into API requests.
+//!
+//! [`spec`] builds service specs and [`create`] builds standalone containers. The other modules
+//! hold the value grammars that both use.
+
+pub(crate) mod create;
+pub(crate) mod mounts;
+pub(crate) mod networking;
+pub(crate) mod spec;
+pub(crate) mod values;
