@@ -11,9 +11,9 @@ pub(crate) mod survey;
 use cluster::{check, containers as remote, data_files, explain, logs, nodes, services, settings};
 use cluster::{networks as shared, overview, restore, tasks};
 use http::Method;
-use node::builds;
 use node::containers::{attach, commands, inspect, list, logs as output};
-use node::{events, images, inside, layers, membership, networks, space, system, volumes};
+use node::{archive, builds, stats, top};
+use node::{events, images, layers, membership, networks, space, system, volumes};
 use types::Right::{Admin, Deploy, Open, View};
 
 use crate::router::At::{Both, Container, Here, Leader, Node, Read, Write};
@@ -172,11 +172,11 @@ fn of_containers(table: Table) -> Table {
         .on(GET, "/containers/{}/export", Container, Deploy, (layers::export, remote::forward))
         .on(GET, "/containers/{}/json", Container, View, (inspect::get, remote::inspect))
         .on(GET, "/containers/{}/logs", Container, View, (output::get, remote::forward))
-        .on(GET, "/containers/{}/top", Container, View, (inside::top, remote::forward))
-        .on(GET, "/containers/{}/stats", Container, View, (inside::stats, remote::forward))
+        .on(GET, "/containers/{}/top", Container, View, (top::top, remote::forward))
+        .on(GET, "/containers/{}/stats", Container, View, (stats::stats, remote::forward))
         .on(POST, "/containers/{}/wait", Container, View, (commands::wait, remote::forward))
-        .on(GET, "/containers/{}/archive", Container, Deploy, (inside::copy_out, remote::forward))
-        .on(PUT, "/containers/{}/archive", Container, Deploy, (inside::copy_in, remote::forward))
+        .on(GET, "/containers/{}/archive", Container, Deploy, (archive::copy_out, remote::forward))
+        .on(PUT, "/containers/{}/archive", Container, Deploy, (archive::copy_in, remote::forward))
         .on(POST, "/containers/{}/kill", Container, Deploy, (commands::kill, remote::forward))
         .on(POST, "/containers/{}/stop", Container, Deploy, (commands::stop, remote::forward))
         .on(POST, "/containers/{}/attach", Container, Deploy, (attach::streams, remote::forward))

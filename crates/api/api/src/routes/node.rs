@@ -3,19 +3,21 @@
 //! Owns: what they share. Does not know: the table.
 //! Invariant: a change is carried through though its caller goes away.
 
+pub(crate) mod archive;
 pub(crate) mod builds;
 pub(crate) mod containers;
 pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod images;
-pub(crate) mod inside;
 pub(crate) mod layers;
 pub(crate) mod membership;
 pub(crate) mod networks;
 pub(crate) mod registry;
 pub(crate) mod sharing;
 pub(crate) mod space;
+pub(crate) mod stats;
 pub(crate) mod system;
+pub(crate) mod top;
 pub(crate) mod volumes;
 
 use interfaces::runtime::RuntimeError;
@@ -35,6 +37,15 @@ pub(crate) fn fault(error: &RuntimeError) -> Fault {
         }
     };
     Fault::new(code, base::chain(error).to_string())
+}
+
+/// A fault without the field or step before its text, and with docker's status.
+fn bare_fault(error: RuntimeError) -> Fault {
+    match error {
+        RuntimeError::Invalid { problem, .. } => Fault::new(ErrorCode::Invalid, problem),
+        RuntimeError::Failed { problem, .. } => Fault::new(ErrorCode::Internal, problem),
+        error => fault(&error),
+    }
 }
 
 /// Carries a change through though its caller goes away.

@@ -15,8 +15,8 @@ use serde::Deserialize;
 use serde_json::json;
 use types::{ErrorCode, Fault};
 
+use super::bare_fault;
 use super::containers::{find, find_running, is_named, refuse_paused};
-use super::inside::bare_fault;
 use super::{about, fault};
 use crate::attached::{self, Keys, OnDisconnect};
 

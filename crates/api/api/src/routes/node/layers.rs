@@ -15,8 +15,8 @@ use runtime::{ContainerFacts, NewImage};
 use serde_json::{Value, json};
 use types::{Fault, ImageOrigin};
 
+use super::bare_fault;
 use super::containers::find;
-use super::inside::bare_fault;
 use super::{about, fault, finish, images, sharing};
 
 pub(crate) async fn changes(node: Arc<Node>, request: ApiRequest) -> Answer {

@@ -1,0 +1,18 @@
+//! `GET /containers/{id}/top`: lists a container's processes without running anything inside it.
+
+use std::sync::Arc;
+
+use docker_api::{Answer, ApiRequest};
+use node::Node;
+use serde_json::json;
+
+use super::containers::find_running;
+use super::fault;
+
+pub(crate) async fn top(node: Arc<Node>, request: ApiRequest) -> Answer {
+    let facts = find_running(&node, &request.parameter)?;
+    let listed = node.runtime.processes(&facts.id, request.query.get("ps_args")).await;
+    let listed = listed.map_err(|error| fault(&error))?;
+    node.events.container(&facts, "top", &[]);
+    Ok(docker_api::json(&json!({ "Titles": listed.titles, "Processes": listed.rows })))
+}
