@@ -105,13 +105,7 @@ const HEX: &[u8; 16] = b"0123456789abcdef";
 
 fn parse_hex(text: &str) -> Option<DataKey> {
     let mut bytes = [0; 32];
-    if text.len() != 64 || !text.is_ascii() {
-        return None;
-    }
-    for (slot, pair) in bytes.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
-        let (high, low) = (char::from(pair[0]).to_digit(16)?, char::from(pair[1]).to_digit(16)?);
-        *slot = (high << 4 | low) as u8;
-    }
+    hex::decode_to_slice(text, &mut bytes).ok()?;
     Some(DataKey(bytes))
 }
 

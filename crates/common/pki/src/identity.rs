@@ -81,7 +81,7 @@ impl Identity {
             node: id(single(subject, "CN", X509Name::iter_common_name)?, "CN")?,
             role: unit.parse()?,
             cluster: id(single(subject, "O", X509Name::iter_organization)?, "O")?,
-            serial: hex(certificate.raw_serial()),
+            serial: hex::encode(certificate.raw_serial()),
             not_before: seconds(certificate.validity().not_before.timestamp()),
             not_after: seconds(certificate.validity().not_after.timestamp()),
         })
@@ -149,10 +149,6 @@ fn id(text: &str, field: &'static str) -> Result<Id, IdentityError> {
         let text = text.chars().take(64).collect();
         IdentityError::Id { field, text }
     })
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// The subject and the public key of a root certificate, as DER, for those who compare them.

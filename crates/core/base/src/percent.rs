@@ -1,43 +1,38 @@
-//! Percent-encoding, as in URLs.
-//!
-//! Owns: both directions. Does not know: the parts of a URL.
+//! Percent-encoding for URL paths and queries.
 
 use std::borrow::Cow;
 
-/// A text as a part of a path or query.
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+
+/// Everything but the unreserved characters of RFC 3986.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
+
+/// Encodes `text` for use as a path segment or query value.
 #[must_use]
 pub fn escaped(text: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~".contains(&byte);
-    let one = |byte: u8| match plain(byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(one).collect()
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
-/// The text of a path or query; what is no UTF-8 or no escape stays as it is.
+/// Decodes `text`. Malformed escapes are kept, and so is the whole text if the result is not UTF-8.
 #[must_use]
 pub fn decoded(text: &str) -> String {
-    if !text.contains('%') {
-        return text.to_owned();
+    percent_decode_str(text).decode_utf8().map_or_else(|_| text.to_owned(), Cow::into_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_unreserved_characters_stay_unescaped() {
+        assert_eq!(escaped("a-_.~ /+%é"), "a-_.~%20%2F%2B%25%C3%A9");
+        assert_eq!(decoded("a-_.~%20%2f+%25%C3%A9"), "a-_.~ /+%é");
     }
-    let (bytes, mut at) = (text.as_bytes(), 0);
-    let mut plain = Vec::with_capacity(bytes.len());
-    while at < bytes.len() {
-        let escape = (bytes[at] == b'%').then(|| text.get(at + 1..at + 3)).flatten();
-        match escape.and_then(|digits| u8::from_str_radix(digits, 16).ok()) {
-            Some(byte) => {
-                plain.push(byte);
-                at += 3;
-            }
-            None => {
-                plain.push(bytes[at]);
-                at += 1;
-            }
+
+    #[test]
+    fn malformed_input_is_returned_unchanged() {
+        for text in ["100%", "%2", "%zz", "%20%ff", "%é"] {
+            assert_eq!(decoded(text), text);
         }
-    }
-    match String::from_utf8_lossy(&plain) {
-        Cow::Borrowed(plain) => plain.to_owned(),
-        Cow::Owned(_) => text.to_owned(),
     }
 }

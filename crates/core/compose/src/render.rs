@@ -53,7 +53,7 @@ pub fn hash(kind: &str, object: &Node) -> String {
     for special in ['&', '<', '>', '\u{2028}', '\u{2029}'] {
         text = text.replace(special, &format!("\\u{:04x}", u32::from(special)));
     }
-    Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(text))
 }
 
 fn render(node: &Node, form: &Form) -> Json {

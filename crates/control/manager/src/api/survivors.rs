@@ -24,7 +24,7 @@ pub fn fingerprint(tasks: &[Survivor]) -> String {
         let taken = (task.id, task.node, task.service, task.revision, service_labels, spec);
         digest.update(format!("{taken:?}"));
     }
-    digest.finalize().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(digest.finalize())
 }
 
 impl Turn {
