@@ -4,6 +4,7 @@
 //! Does not know: what time it is. Whoever needs a time is given one.
 //! Invariant: arithmetic saturates, so that no input can make it panic or wrap.
 
+use std::borrow::Cow;
 use std::fmt::{self, Debug, Display, Formatter};
 use std::ops::{Add, Sub};
 use std::time::Duration;
@@ -154,39 +155,21 @@ pub fn rfc3339_ns(ns: u64) -> String {
     format!("{y:04}-{mo:02}-{d:02}T{h:02}:{mi:02}:{s:02}.{:09}Z", ns % 1_000_000_000)
 }
 
-/// Nanoseconds since the epoch of `2026-11-22T18:59:59.123456789Z` or with an offset.
+/// Parses an RFC 3339 time, such as `2026-11-22T18:59:59.123456789Z`, into nanoseconds since the
+/// epoch. Returns `None` for dates that don't exist and for times before 1970.
 #[must_use]
 pub fn parse_rfc3339_ns(text: &str) -> Option<u64> {
-    let number = |range: std::ops::Range<usize>| text.get(range)?.parse::<u64>().ok();
-    let (year, month, day) = (number(0..4)?, number(5..7)?, number(8..10)?);
-    let (hour, minute, second) = (number(11..13)?, number(14..16)?, number(17..19)?);
-    if !(1..=12).contains(&month) || !(1..=31).contains(&day) || year < 1970 {
-        return None;
+    let time: jiff::Timestamp = truncate_fraction(text).parse().ok()?;
+    u64::try_from(time.as_nanosecond()).ok()
+}
+
+/// Drops digits beyond nanoseconds, which RFC 3339 allows but `jiff` rejects.
+fn truncate_fraction(text: &str) -> Cow<'_, str> {
+    let Some((whole, rest)) = text.split_once('.') else { return Cow::Borrowed(text) };
+    match rest.bytes().take_while(u8::is_ascii_digit).count() {
+        ..=9 => Cow::Borrowed(text),
+        digits => Cow::Owned(format!("{whole}.{}{}", &rest[..9], &rest[digits..])),
     }
-    let mut rest = text.get(19..)?;
-    let mut nanos = 0;
-    if let Some(fraction) = rest.strip_prefix('.') {
-        let digits = fraction.bytes().take_while(u8::is_ascii_digit).count();
-        let kept = &fraction[..digits.min(9)];
-        nanos = kept.parse::<u64>().ok()? * 10u64.pow(9 - kept.len() as u32);
-        rest = &fraction[digits..];
-    }
-    let offset_minutes: i64 = match rest.as_bytes().first()? {
-        b'Z' | b'z' => 0,
-        sign @ (b'+' | b'-') => {
-            let hours: i64 = rest.get(1..3)?.parse().ok()?;
-            let minutes: i64 = rest.get(4..6)?.parse().ok()?;
-            (hours * 60 + minutes) * if *sign == b'+' { 1 } else { -1 }
-        }
-        _ => return None,
-    };
-    // Days of the civil date, counted from a March so that the leap day comes last.
-    let (y, m) = if month <= 2 { (year - 1, month + 9) } else { (year, month - 3) };
-    let days = y * 365 + y / 4 - y / 100 + y / 400 + (m * 153 + 2) / 5 + day - 1;
-    let days = days.checked_sub(719_468)?;
-    let seconds = days * 86_400 + hour * 3_600 + minute * 60 + second;
-    let seconds = seconds.checked_add_signed(-offset_minutes * 60)?;
-    seconds.checked_mul(1_000_000_000)?.checked_add(nanos)
 }
 
 #[cfg(test)]
@@ -228,11 +211,21 @@ mod tests {
             ("2026-11-22T18:59:59.123456789Z", Some(1_795_373_999_123_456_789)),
             ("2026-11-22T19:59:59.5+01:00", Some(1_795_373_999_500_000_000)),
             ("2000-02-29T00:00:00Z", Some(951_782_400_000_000_000)),
+            ("2026-11-22t18:59:59.1234567891z", Some(1_795_373_999_123_456_789)),
+            ("2026-11-22 17:29:59-01:30", Some(1_795_373_999_000_000_000)),
+            ("0001-01-01T00:00:00Z", None),
             ("yesterday", None),
             ("2026-13-01T00:00:00Z", None),
             ("2026-11-22T18:59:59", None),
         ] {
             assert_eq!(parse_rfc3339_ns(text), ns, "{text}");
+        }
+    }
+
+    #[test]
+    fn dates_that_do_not_exist_are_rejected() {
+        for date in ["2026-02-31", "2026-02-29", "2100-02-29", "2026-04-31"] {
+            assert_eq!(parse_rfc3339_ns(&format!("{date}T00:00:00Z")), None, "{date}");
         }
     }
 

@@ -12,6 +12,7 @@ use base::{Millis, Timestamp};
 use bytes::Bytes;
 use docker_api::{Frames, LogPosition, Query, Stream, escaped};
 use http::{Method, Response};
+use jiff::civil::DateTime;
 use types::ErrorCode;
 
 use super::now;
@@ -253,22 +254,16 @@ pub(super) fn time(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, 
     })
 }
 
-/// `2026-01-31`, with `T12:00:00` and `Z` or an offset; UTC when it says nothing.
+/// Parses `2026-01-31`, optionally followed by `T12:00[:00]` and `Z` or an offset. The default zone
+/// is UTC. Unlike in RFC 3339, leading zeros are optional. Fractions of a second are ignored.
 fn parse_date(text: &str) -> Option<Timestamp> {
-    let (date, time) = text.split_once('T').unwrap_or((text, "00:00:00"));
-    let mut parts = date.splitn(3, '-').map(|part| part.parse::<u64>().ok());
-    let (year, month, day) = (parts.next()??, parts.next()??, parts.next()??);
-    let (time, ahead_minutes) = split_zone(time)?;
+    let (date, time) = text.split_once('T').unwrap_or((text, "00:00"));
+    let (time, offset_minutes) = split_zone(time)?;
     let time = time.split_once('.').map_or(time, |(whole, _)| whole);
-    let mut parts = time.splitn(3, ':').map(|part| part.parse::<u64>().ok());
-    let (hour, minute) = (parts.next()??, parts.next()??);
-    let second = parts.next().unwrap_or(Some(0))?;
-    let dates = (1970..=9999).contains(&year) && (1..=12).contains(&month);
-    if !dates || !(1..=31).contains(&day) || hour > 23 || minute > 59 || second > 60 {
-        return None;
-    }
-    let seconds = days(year, month, day) * 86_400 + hour * 3_600 + minute * 60 + second;
-    let seconds = i64::try_from(seconds).ok()? - ahead_minutes * 60;
+    let format = if time.matches(':').count() == 1 { "%F %H:%M" } else { "%F %T" };
+    let local = DateTime::strptime(format, format!("{date} {time}")).ok()?;
+    let seconds = local.duration_since(DateTime::constant(1970, 1, 1, 0, 0, 0, 0)).as_secs();
+    let seconds = seconds.checked_sub(offset_minutes * 60)?;
     Some(Timestamp(u64::try_from(seconds).ok()? * 1_000))
 }
 
@@ -279,18 +274,10 @@ fn split_zone(time: &str) -> Option<(&str, i64)> {
     }
     let Some(at) = time.rfind(['+', '-']) else { return Some((time, 0)) };
     let (hours, minutes) = time[at + 1..].split_once(':')?;
-    let minutes = hours.parse::<i64>().ok()? * 60 + minutes.parse::<i64>().ok()?;
+    let minutes =
+        i64::from(hours.parse::<u8>().ok()?) * 60 + i64::from(minutes.parse::<u8>().ok()?);
     let ahead = if time[at..].starts_with('-') { -minutes } else { minutes };
     Some((&time[..at], ahead))
-}
-
-/// Days from 1970-01-01 (H. Hinnant, days_from_civil).
-fn days(year: u64, month: u64, day: u64) -> u64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let (era, of_era) = (year / 400, year % 400);
-    let shifted = if month > 2 { month - 3 } else { month + 9 };
-    let of_year = (153 * shifted + 2) / 5 + day - 1;
-    era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468
 }
 
 #[cfg(test)]
@@ -359,10 +346,15 @@ mod tests {
             ("2026-11-22T18:59:59Z", 1_795_373_999_000),
             ("2026-11-22T19:59:59.5+01:00", 1_795_373_999_000),
             ("2000-02-29T00:00:00", 951_782_400_000),
+            ("2026-11-22T17:59-01:00", 1_795_373_940_000),
+            ("1970-1-2T0:0:1", 86_401_000),
+            ("9999-12-31", 253_402_214_400_000),
         ] {
             assert_eq!(time("since", text, now), Ok(Timestamp(millis)), "{text}");
         }
-        for text in ["yesterday", "2026-13-01", "2026-01-01T25:00:00", "-5s"] {
+        for text in
+            ["yesterday", "2026-13-01", "2026-02-31", "1969-12-31", "2026-01-01T25:00:00", "-5s"]
+        {
             assert!(time("since", text, now).is_err(), "{text}");
         }
         assert_eq!((tail("all"), tail("3")), (Ok(None), Ok(Some(3))));
