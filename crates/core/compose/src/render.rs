@@ -67,7 +67,9 @@ fn render(node: &Node, form: &Form) -> Json {
         }
         (Form::Bytes, Value::Int(bytes)) => json!(bytes.to_string()),
         (Form::Mode, Value::Int(mode)) => json!(format!("0{mode:o}")),
-        (Form::Duration, Value::Int(nanos)) => json!(duration(nanos / 1_000_000)),
+        (Form::Duration, Value::Int(nanos)) => {
+            json!(types::go_duration(base::Millis(nanos.unsigned_abs() / 1_000_000)))
+        }
         (Form::Float, Value::Float(number)) => {
             let single = (*number as f32).to_string().parse().unwrap_or(*number);
             node.with(Value::Float(single)).to_json()
@@ -96,15 +98,4 @@ fn object(node: &Node, fields: &[Field]) -> Json {
         shown.insert(key.to_owned(), value);
     }
     Json::Object(shown)
-}
-
-/// Go's notation: `1m30s`, `2h0m0s`, `500ms`.
-fn duration(millis: i64) -> String {
-    let (minutes, seconds) = (millis / 60_000, (millis % 60_000) as f64 / 1_000.0);
-    match minutes {
-        0 if (1..1_000).contains(&millis) => format!("{millis}ms"),
-        0 => format!("{seconds}s"),
-        ..60 => format!("{minutes}m{seconds}s"),
-        _ => format!("{}h{}m{seconds}s", minutes / 60, minutes % 60),
-    }
 }
