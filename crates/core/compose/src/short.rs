@@ -5,6 +5,8 @@
 
 use std::net::IpAddr;
 
+use types::{PortRange, split_port_mapping};
+
 use crate::node::Budget;
 use crate::{Error, Node, Value};
 
@@ -245,30 +247,25 @@ pub(crate) fn ports(node: &mut Node, budget: &mut Budget) -> Outcome {
 }
 
 fn port<'a>(at: &'a Node, text: &'a str) -> Option<impl Iterator<Item = Node> + 'a> {
-    let range = |text: &str| {
-        let (first, last) = text.split_once('-').unwrap_or((text, text));
-        Some(first.parse::<u16>().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
-    };
     let (text, protocol) = text.split_once('/').unwrap_or((text, ""));
     let protocol = types::PortProtocol::from_name(&protocol.to_lowercase())?;
-    let mut parts = text.rsplitn(3, ':');
-    let (targets, published) = (range(parts.next()?)?, parts.next().unwrap_or_default());
-    let address = parts.next().unwrap_or_default().trim_matches(['[', ']']);
-    let hosts = if published.is_empty() { None } else { Some(range(published)?) };
-    let fits = targets.len() == 1 || hosts.as_ref().is_none_or(|all| all.len() == targets.len());
-    if !fits || (!address.is_empty() && address.parse::<IpAddr>().is_err()) {
+    let (address, published, targets) = split_port_mapping(text);
+    let address = address.trim_matches(['[', ']']);
+    if !address.is_empty() && address.parse::<IpAddr>().is_err() {
         return None;
     }
-    let mut hosts = hosts.filter(|all| all.len() == targets.len()).into_iter().flatten();
-    let long = move |target: u16| {
+    let hosts = if published.is_empty() { None } else { Some(PortRange::parse(published).ok()?) };
+    let long = move |(target, host): (u16, Option<PortRange>)| {
+        // A range to choose from is kept as it was written.
+        let single = host.filter(|host| host.is_single());
         let mut long = at.with(Value::Null);
         long.set("target", Value::Int(target.into()));
-        long.set("published", hosts.next().map_or_else(|| published.into(), |one| one.to_string()));
+        long.set("published", single.map_or_else(|| published.into(), |port| port.to_string()));
         long.set("host_ip", address);
         long.set("protocol", protocol.name());
         long
     };
-    Some(targets.map(long))
+    Some(PortRange::parse(targets).ok()?.map_to(hosts)?.map(long))
 }
 
 const PORTS_MAX: usize = 65_535;

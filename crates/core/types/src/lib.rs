@@ -32,6 +32,7 @@ mod network;
 mod network_map;
 mod node;
 mod paths;
+mod port_mapping;
 mod random_name;
 pub mod retained;
 mod schedule;
@@ -91,6 +92,7 @@ pub use node::{
     NodeRole, NodeSpec, NodeState, NodeStatus, Platform,
 };
 pub use paths::{BadPath, NetworkCheck, PathCheck, PathTrouble, TunnelCheck};
+pub use port_mapping::{PortRange, PortRangeError, split_port_mapping};
 pub use random_name::random_name;
 pub use schedule::Schedule;
 pub use service::{Balance, JobRun, Reason, Revision, Service, UpdateState, UpdateStatus};

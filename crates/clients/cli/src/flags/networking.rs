@@ -6,7 +6,9 @@
 
 use std::net::IpAddr;
 
-use types::{EndpointMode, NetworkAttachment, PortProtocol, PortSpec, PublishMode};
+use types::{
+    EndpointMode, NetworkAttachment, PortProtocol, PortRange, PortRangeError, PortSpec, PublishMode,
+};
 
 /// Ports of one `--publish`: a range is several ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,42 +76,38 @@ pub(crate) fn protocol(name: &str) -> Result<PortProtocol, String> {
     known.ok_or_else(|| format!("invalid protocol {name}: tcp, udp or sctp"))
 }
 
-/// `80` or `8000-8010`.
-pub(crate) fn range(text: &str, what: &str) -> Result<(u16, u16), String> {
-    let number = |text: &str| {
-        let number = text.parse::<u16>();
-        number.map_err(|_| format!("invalid {what} port '{text}': from 1 to 65535"))
-    };
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    match (number(first)?, number(last)?) {
-        (0, _) if what == "target" => Err("invalid target port '0': from 1 to 65535".into()),
-        (first, last) if first > last => Err(format!("invalid range {text}: it goes backwards")),
-        pair => Ok(pair),
+/// Parses `80` or `8000-8010`. `what` is `target` or `published`; only the latter may be 0.
+pub(crate) fn range(text: &str, what: &str) -> Result<PortRange, String> {
+    let invalid = |port: &str| format!("invalid {what} port '{port}': from 1 to 65535");
+    match PortRange::parse(text) {
+        Ok(range) if range.first() == 0 && what == "target" => Err(invalid("0")),
+        Ok(range) => Ok(range),
+        Err(PortRangeError::NotAPort(part)) => Err(invalid(part)),
+        Err(PortRangeError::Backwards) => Err(format!("invalid range {text}: it goes backwards")),
     }
 }
 
-/// One port for each of the range; both ranges have the same length.
+/// Expands the ranges into single ports. Unlike a container, a service can't choose from a range.
 fn pairs(
     port: &PortSpec,
-    published: Option<(u16, u16)>,
-    target: (u16, u16),
+    published: Option<PortRange>,
+    target: PortRange,
 ) -> Result<Publish, String> {
-    let published_of = |nth: u16| published.map_or(0, |(first, _)| first + nth);
-    let length = target.1 - target.0;
-    if let Some((first, last)) = published
-        && last - first != length
-    {
+    if let Some(host) = published.filter(|host| !host.has_length_of(target)) {
         return Err(format!(
-            "invalid ranges specified for container and host Ports: {}-{} and {first}-{last}",
-            target.0, target.1
+            "invalid ranges specified for container and host Ports: {}-{} and {}-{}",
+            target.first(),
+            target.last(),
+            host.first(),
+            host.last(),
         ));
     }
-    let one = |nth: u16| PortSpec {
-        target: target.0 + nth,
-        published: published_of(nth),
+    let spec = |(target, host): (u16, Option<PortRange>)| PortSpec {
+        target,
+        published: host.map_or(0, PortRange::first),
         ..port.clone()
     };
-    Ok(Publish((0..=length).map(one).collect()))
+    Ok(Publish(target.map_to(published).into_iter().flatten().map(spec).collect()))
 }
 
 /// `NAME`, or `name=…,alias=…,driver-opt=KEY=VALUE,ip=…,ip6=…,vip=…`; `ip` and `ip6` belong to the

@@ -5,6 +5,8 @@
 
 use std::net::IpAddr;
 
+use types::{PortRange, split_port_mapping};
+
 use crate::flags::networking::{protocol, range};
 
 /// The ports of one option.
@@ -30,8 +32,7 @@ pub(super) fn parse_publish(text: &str) -> Result<Bindings, String> {
     if text.contains('=') {
         return parse_long(text);
     }
-    let (host, target) = text.rsplit_once(':').unwrap_or(("", text));
-    let (address, published) = host.rsplit_once(':').unwrap_or(("", host));
+    let (address, published, target) = split_port_mapping(text);
     let address = unbracketed(address);
     if !address.is_empty() && address.parse::<IpAddr>().is_err() {
         return Err(format!("`{address}` is not an IP address"));
@@ -59,16 +60,15 @@ fn parse_long(text: &str) -> Result<Bindings, String> {
 fn bindings(address: &str, published: &str, target: &str) -> Result<Bindings, String> {
     let (ports, name) = target.split_once('/').unwrap_or((target, "tcp"));
     let protocol = protocol(name)?.name();
-    let (first, last) = range(ports, "target")?;
+    let targets = range(ports, "target")?;
     let host = (!published.is_empty()).then(|| range(published, "published")).transpose()?;
-    let binding = |port: u16| {
-        let host_port = match host {
-            None => String::new(),
-            Some((from, to)) if to - from == last - first => (from + (port - first)).to_string(),
-            Some((from, to)) if first == last => format!("{from}-{to}"),
-            Some(_) => return Err(format!("the ranges {published} and {ports} differ in length")),
-        };
-        Ok(Binding { port: format!("{port}/{protocol}"), host_ip: address.to_owned(), host_port })
+    let pairs = targets
+        .map_to(host)
+        .ok_or_else(|| format!("the ranges {published} and {ports} differ in length"))?;
+    let binding = |(port, host): (u16, Option<PortRange>)| Binding {
+        port: format!("{port}/{protocol}"),
+        host_ip: address.to_owned(),
+        host_port: host.map(|host| host.to_string()).unwrap_or_default(),
     };
-    (first..=last).map(binding).collect::<Result<_, _>>().map(Bindings)
+    Ok(Bindings(pairs.map(binding).collect()))
 }
