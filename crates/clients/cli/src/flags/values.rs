@@ -81,7 +81,10 @@ pub(crate) fn parse_filter(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Splits a command as a shell does: quotes and backslashes, nothing else.
+/// Splits a command into words, honouring only quotes and backslashes.
+///
+/// This is not POSIX splitting, so the `shlex` crate would change existing commands: here `#` does
+/// not start a comment, and a backslash in double quotes escapes any character.
 pub(crate) fn parse_command(text: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -130,6 +133,7 @@ mod tests {
             ("", vec![]),
             ("/bin/sh -c 'a b'", vec!["/bin/sh", "-c", "a b"]),
             ("a \"b \\\" c\" d\\ e ''", vec!["a", "b \" c", "d e", ""]),
+            (r#"echo #1 "\d""#, vec!["echo", "#1", "d"]),
         ] {
             assert_eq!(parse_command(text).unwrap(), words, "{text}");
         }
