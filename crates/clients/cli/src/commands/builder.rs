@@ -43,7 +43,7 @@ async fn du(daemon: &mut Daemon, format: &ListFormat) -> Result<(), CliError> {
     let usage = daemon.show("/system/df?type=build-cache").await?;
     let mut records = usage["BuildCache"].as_array().cloned().unwrap_or_default();
     records.sort_by_key(|record| std::cmp::Reverse(size(record)));
-    RECORDS.print(format, &records.iter().map(row).collect::<Vec<_>>(), &mut std::io::stdout())?;
+    RECORDS.print(format, &records.iter().map(row).collect::<Vec<_>>())?;
     if format.quiet || format.format.is_some() {
         return Ok(());
     }

@@ -12,7 +12,8 @@ use docker_api::escaped;
 use docker_api::object::{Created, Data, DataSpec, Driver};
 use serde_json::json;
 
-use super::{Failures, now, print_inspected, print_line, wanted};
+use super::batch::{self, IfMissing};
+use super::{now, print_inspected, print_line, wanted};
 use crate::args::{Filters, InspectFormat, ListFormat};
 use crate::client::Daemon;
 use crate::error::CliError;
@@ -164,15 +165,12 @@ async fn ls(daemon: &mut Daemon, kind: &str, args: &Ls) -> Result<(), CliError> 
         }))
     };
     let rows: Vec<Row> = all.iter().map(row).collect();
-    ALL.print(&args.format, &rows, &mut std::io::stdout().lock())
+    ALL.print(&args.format, &rows)
 }
 
 async fn inspect(daemon: &mut Daemon, kind: &str, args: &Inspect) -> Result<(), CliError> {
-    let (mut failures, mut found) = (Failures::default(), Vec::new());
-    for name in &args.names {
-        let path = format!("/{kind}s/{}", escaped(name));
-        found.extend(failures.keep(daemon.show(&path).await));
-    }
+    let path = |name: &str| format!("/{kind}s/{name}");
+    let (found, failures) = batch::fetch_all(daemon, &args.names, &path).await;
     if args.format.pretty && kind == "config" {
         for one in &found {
             let text = one["Spec"]["Data"].as_str().and_then(|data| STANDARD.decode(data).ok());
@@ -188,14 +186,8 @@ async fn inspect(daemon: &mut Daemon, kind: &str, args: &Inspect) -> Result<(), 
 }
 
 async fn rm(daemon: &mut Daemon, kind: &str, args: &Rm) -> Result<(), CliError> {
-    let mut failures = Failures::default();
-    for name in &args.names {
-        let path = format!("/{kind}s/{}", escaped(name));
-        if failures.keep(daemon.delete::<()>(&path).await).is_some() {
-            print_line(name)?;
-        }
-    }
-    failures.finish()
+    batch::remove_all(daemon, &args.names, IfMissing::Fail, &|name| format!("/{kind}s/{name}"))
+        .await
 }
 
 /// More than a config may have: the daemon says what is too much.

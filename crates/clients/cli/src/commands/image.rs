@@ -28,6 +28,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use types::ImageName;
 
+use super::batch;
 use super::space::Prune;
 use super::{Failures, confirmed, now, print, print_inspected, print_line, unknown_filter};
 use crate::args::InspectFormat;
@@ -394,7 +395,7 @@ async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
     let now = now();
     let rows: Vec<Row> = images.iter().flat_map(|image| rows(image, args.no_trunc, now)).collect();
     let list = if args.digests { &IMAGES_WITH_DIGESTS } else { &IMAGES };
-    list.print(&args.format, &rows, &mut io::stdout().lock())
+    list.print(&args.format, &rows)
 }
 
 /// One row a reference, as docker's; an image without one has a row as well.
@@ -491,17 +492,12 @@ async fn history(daemon: &mut Daemon, args: &History) -> Result<(), CliError> {
         }))
     };
     let rows: Vec<Row> = steps.iter().map(row).collect();
-    HISTORY.print(&args.format, &rows, &mut io::stdout().lock())
+    HISTORY.print(&args.format, &rows)
 }
 
 async fn inspect(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliError> {
-    let (mut failures, mut found) = (Failures::default(), Vec::new());
-    for name in &args.images {
-        found.extend(failures.keep(daemon.show(&format!("/images/{}/json", escaped(name))).await));
-    }
     let format = InspectFormat { format: args.format.clone(), pretty: false };
-    print_inspected(&format, &found)?;
-    failures.finish()
+    batch::inspect_all(daemon, &args.images, &format, &|name| format!("/images/{name}/json")).await
 }
 
 async fn prune(daemon: &mut Daemon, args: &Prune) -> Result<(), CliError> {

@@ -86,7 +86,7 @@ pub(super) async fn stats(daemon: &mut Daemon, args: &Stats) -> Result<(), CliEr
         if over {
             print(HOME)?;
         }
-        STATS.print(&format, &rows, &mut std::io::stdout().lock())?;
+        STATS.print(&format, &rows)?;
         std::io::stdout().flush()?;
         if args.no_stream || rows.is_empty() {
             return failures.finish();

@@ -4,6 +4,7 @@
 //! Does not know: sockets and templates.
 //! Invariant: several names on one command line are all tried; the errors are printed at the end.
 
+mod batch;
 pub(crate) mod build;
 pub(crate) mod builder;
 pub(crate) mod compose;

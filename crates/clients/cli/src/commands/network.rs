@@ -16,6 +16,7 @@ use serde::Deserialize;
 use serde_json::json;
 use types::ErrorCode;
 
+use super::batch;
 use super::{Failures, asked, confirmed, print_inspected, print_line, released, unknown_filter};
 use crate::args::InspectFormat;
 use crate::args::{Filters, ListFormat, Pruning};
@@ -211,7 +212,7 @@ enum Side {
 async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
     let networks: Vec<Network> = daemon.list("/networks", &wanted(&args.filters.filters)?).await?;
     let rows: Vec<Row> = networks.iter().map(|network| row(network, args.no_trunc)).collect();
-    NETWORKS.print(&args.format, &rows, &mut io::stdout().lock())
+    NETWORKS.print(&args.format, &rows)
 }
 
 const NETWORKS: List = List {
@@ -251,13 +252,10 @@ fn wanted(filters: &[(String, String)]) -> Result<ListFilters, CliError> {
 }
 
 async fn inspect(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliError> {
-    let (mut failures, mut found) = (Failures::default(), Vec::new());
-    for name in &args.networks {
-        let path = format!("/networks/{}?verbose={}", escaped(name), args.verbose);
-        found.extend(failures.keep(daemon.show(&path).await).map(released::network));
-    }
-    let format = InspectFormat { format: args.format.clone(), pretty: false };
-    print_inspected(&format, &found)?;
+    let path = |name: &str| format!("/networks/{name}?verbose={}", args.verbose);
+    let (found, failures) = batch::fetch_all(daemon, &args.networks, &path).await;
+    let found: Vec<_> = found.into_iter().map(released::network).collect();
+    print_inspected(&InspectFormat { format: args.format.clone(), pretty: false }, &found)?;
     failures.finish()
 }
 

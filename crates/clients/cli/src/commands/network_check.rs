@@ -39,7 +39,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Check) -> Result<(), CliErro
     }
     progress.end();
     let format = ListFormat { format: args.format.clone(), quiet: args.quiet };
-    PATHS.print(&format, &rows, &mut std::io::stdout().lock())?;
+    PATHS.print(&format, &rows)?;
     match bad {
         0 => Ok(()),
         1 => Err(CliError::failed("one thing is not as it should be")),

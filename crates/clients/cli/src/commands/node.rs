@@ -10,6 +10,7 @@ use docker_api::object::{Info, Node};
 use serde_json::{Value as Json, json};
 use types::{ErrorCode, NodeRole, NodeSpec};
 
+use super::batch::{self, IfMissing};
 use super::swarm::{ATTEMPTS_MAX, Availability, Role, availability};
 use super::task::{self, PsOptions};
 use super::{Failures, print, print_inspected, print_line, unknown_filter};
@@ -186,7 +187,7 @@ async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
     let mut nodes: Vec<Node> = daemon.list("/nodes", &wanted).await?;
     nodes.sort_by(|a, b| human::natural(&a.description.hostname, &b.description.hostname));
     let rows: Vec<Row> = nodes.iter().map(|node| row(node, &own)).collect();
-    NODES.print(&args.format, &rows, &mut std::io::stdout().lock())
+    NODES.print(&args.format, &rows)
 }
 
 async fn own_id(daemon: &mut Daemon) -> Result<String, CliError> {
@@ -307,12 +308,6 @@ async fn change_roles(daemon: &mut Daemon, args: &Names, role: NodeRole) -> Resu
 }
 
 async fn rm(daemon: &mut Daemon, args: &Rm) -> Result<(), CliError> {
-    let mut failures = Failures::default();
-    for name in &args.nodes {
-        let path = format!("/nodes/{}?force={}", escaped(name), args.force);
-        if failures.keep(daemon.delete::<()>(&path).await).is_some() {
-            print_line(name)?;
-        }
-    }
-    failures.finish()
+    let path = |name: &str| format!("/nodes/{name}?force={}", args.force);
+    batch::remove_all(daemon, &args.nodes, IfMissing::Fail, &path).await
 }

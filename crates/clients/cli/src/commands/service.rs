@@ -14,6 +14,7 @@ use http::HeaderValue;
 use serde_json::{Value as Json, json};
 use types::{ErrorCode, Service, ServiceMode, ServiceSpec};
 
+use super::batch::{self, IfMissing};
 use super::image::login;
 use super::pin::pin;
 use super::swarm::ATTEMPTS_MAX;
@@ -295,7 +296,7 @@ async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
     let mut shown = services.into_iter().map(ServiceRow::of).collect::<Result<Vec<_>, _>>()?;
     shown.sort_by(|a, b| human::natural(&a.service.spec.name, &b.service.spec.name));
     let rows: Vec<Row> = shown.iter().map(|service| service.row(args.no_trunc)).collect();
-    SERVICES.print(&args.format, &rows, &mut std::io::stdout().lock())
+    SERVICES.print(&args.format, &rows)
 }
 
 fn path(name: &str) -> String {
@@ -519,11 +520,6 @@ async fn scale(daemon: &mut Daemon, args: &Scale) -> Result<(), CliError> {
 }
 
 async fn rm(daemon: &mut Daemon, args: &Rm) -> Result<(), CliError> {
-    let mut failures = Failures::default();
-    for name in &args.services {
-        if failures.keep(daemon.delete::<()>(&path(name)).await).is_some() {
-            print_line(name)?;
-        }
-    }
-    failures.finish()
+    batch::remove_all(daemon, &args.services, IfMissing::Fail, &|name| format!("/services/{name}"))
+        .await
 }

@@ -111,7 +111,7 @@ pub(super) async fn df(daemon: &mut Daemon, args: &Df) -> Result<(), CliError> {
             "Size": human::size(cache.total_size), "Reclaimable": human::size(cache.reclaimable),
         })));
     }
-    SPACE.print(&format, &rows, &mut std::io::stdout().lock())
+    SPACE.print(&format, &rows)
 }
 
 fn images(usage: &Usage) -> Row {

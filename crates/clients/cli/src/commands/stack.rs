@@ -141,7 +141,7 @@ async fn ls(daemon: &mut Daemon, format: &ListFormat) -> Result<(), CliError> {
         |(name, count): (&str, u64)| row_of(json!({ "Name": name, "Services": count.to_string() }));
     let heads = &[("Name", "NAME"), ("Services", "SERVICES")];
     let list = List { table: "{{.Name}}\t{{.Services}}", heads, id: "Name" };
-    list.print(format, &counts.into_iter().map(row).collect::<Vec<_>>(), &mut std::io::stdout())
+    list.print(format, &counts.into_iter().map(row).collect::<Vec<_>>())
 }
 
 async fn remove(daemon: &mut Daemon, stack: &str) -> Result<(), CliError> {

@@ -152,7 +152,7 @@ pub(super) async fn ps(
 ) -> Result<(), CliError> {
     let tasks: Vec<object::Task> = daemon.list("/tasks", wanted).await?;
     let shown = tasks.into_iter().map(TaskRow::of).collect::<Result<Vec<_>, _>>()?;
-    TASKS.print(format, &rows(shown, options, format.quiet, now()), &mut std::io::stdout().lock())
+    TASKS.print(format, &rows(shown, options, format.quiet, now()))
 }
 
 fn rows(mut tasks: Vec<TaskRow>, options: PsOptions, quiet: bool, now: Timestamp) -> Vec<Row> {

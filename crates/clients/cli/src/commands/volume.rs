@@ -13,6 +13,7 @@ use serde::Deserialize;
 use serde_json::json;
 use types::{ErrorCode, Labels};
 
+use super::batch::{self, IfMissing};
 use super::{Failures, confirmed, print_inspected, print_line, unknown_filter, wanted};
 use crate::args::{Filters, InspectFormat, ListFormat, Pruning};
 use crate::client::{Daemon, ListFilters};
@@ -151,31 +152,17 @@ async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
         }))
     };
     let rows: Vec<Row> = all.iter().map(row).collect();
-    VOLUMES.print(&args.format, &rows, &mut std::io::stdout().lock())
+    VOLUMES.print(&args.format, &rows)
 }
 
 async fn inspect(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliError> {
-    let (mut failures, mut found) = (Failures::default(), Vec::new());
-    for name in &args.names {
-        found.extend(failures.keep(daemon.show(&format!("/volumes/{}", escaped(name))).await));
-    }
-    print_inspected(&args.format, &found)?;
-    failures.finish()
+    batch::inspect_all(daemon, &args.names, &args.format, &|name| format!("/volumes/{name}")).await
 }
 
 async fn rm(daemon: &mut Daemon, args: &Rm) -> Result<(), CliError> {
-    let mut failures = Failures::default();
-    for name in &args.names {
-        let path = format!("/volumes/{}?force={}", escaped(name), args.force);
-        let removed = match daemon.delete::<()>(&path).await {
-            Err(error) if args.force && error.code == Some(ErrorCode::NotFound) => continue,
-            removed => removed,
-        };
-        if failures.keep(removed).is_some() {
-            print_line(name)?;
-        }
-    }
-    failures.finish()
+    let if_missing = if args.force { IfMissing::Skip } else { IfMissing::Fail };
+    let path = |name: &str| format!("/volumes/{name}?force={}", args.force);
+    batch::remove_all(daemon, &args.names, if_missing, &path).await
 }
 
 #[derive(Default, Deserialize)]

@@ -35,15 +35,10 @@ pub(crate) struct List {
 }
 
 impl List {
-    /// Prints `rows`; a template is checked before.
-    pub(crate) fn print(
-        &self,
-        format: &ListFormat,
-        rows: &[Row],
-        out: &mut dyn Write,
-    ) -> Result<(), CliError> {
-        out.write_all(self.text(format, rows, &Row::new())?.as_bytes())?;
-        Ok(())
+    /// Prints `rows` to standard output. Nothing is printed if the template is invalid.
+    pub(crate) fn print(&self, format: &ListFormat, rows: &[Row]) -> Result<(), CliError> {
+        let text = self.text(format, rows, &Row::new())?;
+        Ok(std::io::stdout().lock().write_all(text.as_bytes())?)
     }
 
     /// The list as text; `heads` are those of fields that only this format has.

@@ -136,7 +136,7 @@ pub(super) async fn ps(at: Opener<'_>, args: &Ps) -> Result<(), CliError> {
         })));
         rows.push(row);
     }
-    CONTAINERS.print(&args.format, &rows, &mut std::io::stdout())
+    CONTAINERS.print(&args.format, &rows)
 }
 
 pub(super) async fn ls(host: &Host, args: &Ls) -> Result<(), CliError> {
@@ -160,7 +160,7 @@ pub(super) async fn ls(host: &Host, args: &Ls) -> Result<(), CliError> {
     }
     let heads = &[("Name", "NAME"), ("Status", "STATUS"), ("ConfigFiles", "CONFIG FILES")];
     let list = List { table: "{{.Name}}\t{{.Status}}\t{{.ConfigFiles}}", heads, id: "Name" };
-    list.print(&args.format, &rows, &mut std::io::stdout())
+    list.print(&args.format, &rows)
 }
 
 pub(super) async fn top(at: Opener<'_>, services: &Services) -> Result<(), CliError> {

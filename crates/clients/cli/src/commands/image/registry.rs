@@ -92,7 +92,7 @@ pub(crate) async fn search(daemon: &mut Daemon, args: &Search) -> Result<(), Cli
         }))
     };
     let rows: Vec<Row> = answer.next::<Vec<Value>>().await?.iter().flatten().map(row).collect();
-    RESULTS.print(&args.format, &rows, &mut io::stdout().lock())
+    RESULTS.print(&args.format, &rows)
 }
 
 /// Sends a request with the user's login for the registry of `image`.

@@ -168,7 +168,7 @@ async fn list(
     all.sort_by(|a, b| human::natural(&a.name, &b.name).then(human::natural(&a.node, &b.node)));
     let is_default = format.format.as_deref().is_none_or(|asked| asked.trim() == "table");
     let rows: Vec<Row> = all.iter().map(if is_default { default_row } else { row }).collect();
-    VOLUMES.print(format, &rows, &mut io::stdout().lock())
+    VOLUMES.print(format, &rows)
 }
 
 /// Scripts rely on the table's columns, so the last verification shares the column BACKUP.
@@ -222,7 +222,7 @@ async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Resu
             "AfterEmptyStart": one["IsAfterEmptyStart"] == true,
         }))
     };
-    BACKUPS.print(format, &all.iter().map(row).collect::<Vec<_>>(), &mut io::stdout().lock())
+    BACKUPS.print(format, &all.iter().map(row).collect::<Vec<_>>())
 }
 
 /// The line of `shoal info`; `None` without volumes, and when no leader tells of them at once.
