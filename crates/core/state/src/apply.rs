@@ -20,7 +20,7 @@ use types::{
 };
 
 use crate::change::{Change, ChangeSet};
-use crate::{Event, Proposal, Snapshot};
+use crate::{Event, Proposal, Refusal, Snapshot};
 
 /// Where and when a change lands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,57 +29,6 @@ pub struct Stamp {
     pub index: u64,
     /// Store time: never before the state's.
     pub time: Timestamp,
-}
-
-/// Why an atom was refused. Nothing of it has landed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
-    /// Decided on a state gone by: decide again.
-    #[error("{what} does not exist")]
-    Missing { what: String },
-    #[error("name conflicts with an existing object: service {name} already exists")]
-    NameTaken { name: String },
-    #[error("{what} exists already")]
-    Exists { what: String },
-    /// Read the object again, then retry.
-    #[error("update out of sequence: {what} has changed meanwhile")]
-    OutOfDate { what: String },
-    /// Decided on a state gone by: decide again.
-    #[error("task {task} is {state}, not {wanted}")]
-    WrongState { task: TaskId, state: &'static str, wanted: &'static str },
-    /// A bug: this author does not write this field.
-    #[error("{author} may not make this change")]
-    NotTheWriter { author: &'static str },
-    /// The cluster is as large as it may get.
-    #[error("the cluster has {max} {what} already, no more are allowed")]
-    Full { what: &'static str, max: usize },
-    /// Decided on a state gone by: decide again. A user: choose another one.
-    #[error("{what} is held by {by} already")]
-    Taken { what: String, by: String },
-    /// A bug, or decided on a state gone by: decide again.
-    #[error("{what} cannot be given out: {why}")]
-    Unfit { what: String, why: &'static str },
-    /// Invalid value that the API's checks would have refused.
-    #[error("{0}")]
-    Invalid(Fault),
-}
-
-impl Refusal {
-    /// The same for a user.
-    #[must_use]
-    pub fn to_fault(&self) -> Fault {
-        let code = match self {
-            Self::Missing { .. } => ErrorCode::NotFound,
-            Self::NameTaken { .. } | Self::Exists { .. } | Self::Taken { .. } => {
-                ErrorCode::Conflict
-            }
-            Self::OutOfDate { .. } | Self::WrongState { .. } => ErrorCode::OutOfDate,
-            Self::NotTheWriter { .. } | Self::Unfit { .. } => ErrorCode::Internal,
-            Self::Full { .. } => ErrorCode::FailedPrecondition,
-            Self::Invalid(fault) => return fault.clone(),
-        };
-        Fault::new(code, self.to_string())
-    }
 }
 
 impl Snapshot {

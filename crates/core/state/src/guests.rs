@@ -10,8 +10,8 @@ use types::{
 };
 
 use crate::apply::network::{Cursors, check_apart, conflict};
-use crate::apply::{Refusal, Stamp, missing};
-use crate::{Event, Resting, Snapshot};
+use crate::apply::{Stamp, missing};
+use crate::{Event, Refusal, Resting, Snapshot};
 
 /// The first format level whose managers know guests.
 const GUESTS_LEVEL: u32 = 3;

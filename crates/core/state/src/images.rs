@@ -9,8 +9,8 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use types::{ErrorCode, Fault, ImageKey, ImageName, NodeId, NodeRole, SharedImage, limits};
 
-use crate::apply::{Refusal, missing};
-use crate::{Event, Snapshot};
+use crate::apply::missing;
+use crate::{Event, Refusal, Snapshot};
 
 /// Longer than any name of an architecture.
 const ARCHITECTURE_BYTES_MAX: usize = 32;

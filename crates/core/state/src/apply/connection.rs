@@ -11,8 +11,8 @@ use types::{
 };
 
 use crate::apply::network::{Cursors, check_apart, conflict};
-use crate::apply::{Refusal, Stamp, missing};
-use crate::{Event, Resting, Snapshot};
+use crate::apply::{Stamp, missing};
+use crate::{Event, Refusal, Resting, Snapshot};
 
 impl Snapshot {
     pub(crate) fn connect_task(

@@ -11,8 +11,8 @@ use types::{
     ServiceSpec, limits,
 };
 
-use crate::apply::{Refusal, Stamp, born, check_version, touch};
-use crate::{Change, Event, Snapshot};
+use crate::apply::{Stamp, born, check_version, touch};
+use crate::{Change, Event, Refusal, Snapshot};
 
 impl Snapshot {
     pub(crate) fn apply_data_change(

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use types::{Cluster, NetworkKey, Node, NodeDescription, NodeEncryption, NodeId, limits};
 
-use crate::apply::{Refusal, Stamp};
-use crate::{Event, Snapshot};
+use crate::apply::Stamp;
+use crate::{Event, Refusal, Snapshot};
 
 impl Snapshot {
     /// The node that has a key.

@@ -16,8 +16,8 @@ use types::{
     limits, nets_overlap,
 };
 
-use crate::apply::{Refusal, Stamp, born, missing, touch};
-use crate::{Change, Event, Holder, Resting, Snapshot};
+use crate::apply::{Stamp, born, missing, touch};
+use crate::{Change, Event, Holder, Refusal, Resting, Snapshot};
 
 /// Where the circle of a subnet goes on: network, place among its subnets, offset.
 pub(crate) type Cursors = BTreeMap<(NetworkId, usize), u64>;

@@ -11,8 +11,8 @@ use types::{
     Tally, UpdateStatus, limits,
 };
 
-use crate::apply::{Refusal, Stamp, born, check_version, missing, touch};
-use crate::{Event, Snapshot};
+use crate::apply::{Stamp, born, check_version, missing, touch};
+use crate::{Event, Refusal, Snapshot};
 
 impl Snapshot {
     pub(crate) fn create_service(

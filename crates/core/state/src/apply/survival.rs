@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use types::{Attachment, NodeId, ServiceMode, ServiceSpec, Task, TaskSpec, TaskState, limits};
 
-use crate::apply::{Refusal, Stamp, born, missing};
-use crate::{Change, Event, Resting, Snapshot};
+use crate::apply::{Stamp, born, missing};
+use crate::{Change, Event, Refusal, Resting, Snapshot};
 
 impl Snapshot {
     pub(crate) fn apply_survival_change(
