@@ -7,7 +7,10 @@
 use std::fmt::{self, Display, Formatter};
 
 use serde::de::value::SeqDeserializer;
-use serde::de::{self, DeserializeOwned, DeserializeSeed, IntoDeserializer, MapAccess, Visitor};
+use serde::de::{
+    self, DeserializeOwned, DeserializeSeed, Expected, IntoDeserializer, MapAccess, Unexpected,
+    Visitor,
+};
 use serde::{Deserializer, forward_to_deserialize_any};
 use serde_json::{Map, Value};
 use types::Fault;
@@ -83,39 +86,105 @@ impl de::Error for BadJson {
     fn custom<T: Display>(problem: T) -> Self {
         Self { path: String::new(), problem: problem.to_string() }
     }
+
+    // `serde_json` words these for JSON: `null` instead of `unit value`.
+    fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        Self::custom(<serde_json::Error as de::Error>::invalid_type(found, expected))
+    }
+
+    fn invalid_value(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
+        Self::custom(<serde_json::Error as de::Error>::invalid_value(found, expected))
+    }
 }
 
-/// A value whose structs take keys in any case.
+/// A JSON value that matches the keys of structs case-insensitively.
+///
+/// Every visitor method that is called here is compiled once per API type. To keep the code small,
+/// structs, lists and field names each call only the one method they need, and visitors are not
+/// handed on to `serde_json`'s own deserializer.
 struct FoldedValue(Value);
+
+impl FoldedValue {
+    fn into_fields(
+        self,
+        known: &'static [&'static str],
+        expected: &dyn Expected,
+    ) -> Result<Fields, BadJson> {
+        let mut fields = match self.0 {
+            Value::Object(fields) => fields,
+            Value::Null => Map::new(),
+            // Some clients, such as those in PHP, write an empty object as `[]`. As usual with
+            // serde, any items are the fields in order.
+            Value::Array(items) if items.len() <= known.len() => {
+                known.iter().map(|key| (*key).to_owned()).zip(items).collect()
+            }
+            _ => return Err(self.mismatch(expected)),
+        };
+        fold(&mut fields, known);
+        Ok(Fields::new(fields))
+    }
+
+    fn mismatch(&self, expected: &dyn Expected) -> BadJson {
+        let found = match &self.0 {
+            Value::Null => Unexpected::Unit,
+            Value::Bool(value) => Unexpected::Bool(*value),
+            Value::Number(number) => match (number.as_u64(), number.as_i64()) {
+                (Some(number), _) => Unexpected::Unsigned(number),
+                (None, Some(number)) => Unexpected::Signed(number),
+                (None, None) => Unexpected::Float(number.as_f64().unwrap_or(f64::NAN)),
+            },
+            Value::String(text) => Unexpected::Str(text),
+            Value::Array(_) => Unexpected::Seq,
+            Value::Object(_) => Unexpected::Map,
+        };
+        de::Error::invalid_type(found, expected)
+    }
+}
 
 impl<'de> Deserializer<'de> for FoldedValue {
     type Error = BadJson;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadJson> {
         match self.0 {
-            Value::Array(items) => {
-                let mut items = SeqDeserializer::new(items.into_iter().map(FoldedValue));
-                let list = visitor.visit_seq(&mut items)?;
-                items.end().map(|()| list)
-            }
+            Value::Null => visitor.visit_unit(),
+            Value::Bool(value) => visitor.visit_bool(value),
+            Value::Number(number) => match (number.as_u64(), number.as_i64()) {
+                (Some(number), _) => visitor.visit_u64(number),
+                (None, Some(number)) => visitor.visit_i64(number),
+                (None, None) => visitor.visit_f64(number.as_f64().unwrap_or(f64::NAN)),
+            },
+            Value::String(text) => visitor.visit_string(text),
+            Value::Array(_) => self.deserialize_seq(visitor),
             Value::Object(fields) => visitor.visit_map(Fields::new(fields)),
-            plain => plain.deserialize_any(visitor).map_err(de::Error::custom),
         }
     }
 
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadJson> {
+        let Value::Array(items) = self.0 else { return Err(self.mismatch(&visitor)) };
+        let mut items = SeqDeserializer::new(items.into_iter().map(FoldedValue));
+        let list = visitor.visit_seq(&mut items)?;
+        items.end().map(|()| list)
+    }
+
     fn deserialize_struct<V: Visitor<'de>>(
-        mut self,
+        self,
         _: &'static str,
         known: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, BadJson> {
-        match &mut self.0 {
-            Value::Object(fields) => fold(fields, known),
-            // An absent object is one without anything.
-            Value::Null => self.0 = Value::Object(Map::new()),
-            _ => {}
+        let fields = self.into_fields(known, &visitor)?;
+        visitor.visit_map(fields)
+    }
+
+    fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadJson> {
+        match &self.0 {
+            Value::String(name) => visitor.visit_str(name),
+            _ => Err(self.mismatch(&visitor)),
         }
-        self.deserialize_any(visitor)
+    }
+
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadJson> {
+        visitor.visit_unit()
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, BadJson> {
@@ -144,7 +213,7 @@ impl<'de> Deserializer<'de> for FoldedValue {
 
     forward_to_deserialize_any! {
         bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf
-        unit unit_struct seq tuple tuple_struct map identifier ignored_any
+        unit unit_struct tuple tuple_struct map
     }
 }
 
@@ -181,6 +250,12 @@ impl Fields {
     fn new(fields: Map<String, Value>) -> Self {
         Self { rest: fields.into_iter(), next: None }
     }
+
+    /// Moves to the next field that is not `null`, and returns its key.
+    fn advance(&mut self) -> Option<FoldedValue> {
+        self.next = self.rest.find(|(_, value)| !value.is_null());
+        self.next.as_ref().map(|(key, _)| FoldedValue(Value::String(key.clone())))
+    }
 }
 
 impl<'de> MapAccess<'de> for Fields {
@@ -190,9 +265,7 @@ impl<'de> MapAccess<'de> for Fields {
         &mut self,
         seed: K,
     ) -> Result<Option<K::Value>, BadJson> {
-        self.next = self.rest.find(|(_, value)| !value.is_null());
-        let Some((key, _)) = &self.next else { return Ok(None) };
-        seed.deserialize(Value::String(key.clone())).map(Some).map_err(de::Error::custom)
+        self.advance().map(|key| seed.deserialize(key)).transpose()
     }
 
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, BadJson> {
@@ -255,6 +328,26 @@ mod tests {
         assert_eq!(wrong, "Inner.Count: invalid type: string \"many\", expected u64");
         assert_eq!(error("{} x"), "unexpected content after JSON");
         assert!(error("{").starts_with("invalid JSON: "));
+    }
+
+    #[test]
+    fn type_errors_use_json_terms() {
+        for (text, expected) in [
+            (r#"{"Inner":"x"}"#, "Inner: invalid type: string \"x\", expected struct Inner"),
+            (r#"{"List":{}}"#, "List: invalid type: map, expected a sequence"),
+            (r#"{"List":1.5}"#, "List: invalid type: floating point `1.5`, expected a sequence"),
+            (r#"{"Inner":{"Count":-1}}"#, "Inner.Count: invalid value: integer `-1`, expected u64"),
+        ] {
+            assert_eq!(outer(text).unwrap_err().to_string(), expected);
+        }
+        let error = read::<Vec<String>>(b"[null]").unwrap_err();
+        assert_eq!(error.to_string(), "invalid type: null, expected a string");
+    }
+
+    #[test]
+    fn an_empty_list_counts_as_an_empty_struct() {
+        assert_eq!(outer(r#"{"Inner":[]}"#).unwrap().inner, Some(Inner::default()));
+        assert!(outer(r#"{"Inner":[1,2]}"#).is_err());
     }
 
     #[test]
