@@ -6,6 +6,7 @@
 use std::io;
 
 use bytes::Bytes;
+use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::combinators::UnsyncBoxBody;
@@ -48,7 +49,12 @@ fn with(status: StatusCode, body: Body) -> Response<Body> {
 }
 
 pub(crate) fn json_with(status: StatusCode, value: &impl Serialize) -> Response<Body> {
-    match serde_json::to_vec(value) {
+    encoded(status, serde_json::to_vec(value))
+}
+
+/// The part of [`json_with`] that is not compiled again for every type.
+fn encoded(status: StatusCode, json: serde_json::Result<Vec<u8>>) -> Response<Body> {
+    match json {
         Ok(mut bytes) => {
             bytes.push(b'\n');
             let mut response = with(status, full(bytes));
@@ -94,8 +100,15 @@ pub fn text(text: impl Into<Bytes>) -> Response<Body> {
 }
 
 /// A list whose objects are made one by one while it is sent.
-pub fn list<T: Serialize>(items: impl Iterator<Item = T> + Send + 'static) -> Response<Body> {
-    let pieces = Pieces { items, state: State::Before };
+pub fn list<T: Serialize>(mut items: impl Iterator<Item = T> + Send + 'static) -> Response<Body> {
+    list_from(Box::new(move |out| items.next().map(|item| serde_json::to_writer(out, &item))))
+}
+
+/// Appends the next item of a list to the buffer. Returns `None` when there are no more items.
+type WriteNext = Box<dyn FnMut(&mut Vec<u8>) -> Option<serde_json::Result<()>> + Send>;
+
+fn list_from(write_next: WriteNext) -> Response<Body> {
+    let pieces = Pieces { write_next, state: State::Before };
     let frames = futures::stream::iter(pieces.map(|piece| piece.map(Frame::data)));
     let mut response = with(StatusCode::OK, StreamBody::new(frames).boxed_unsync());
     response.headers_mut().insert(header::CONTENT_TYPE, JSON);
@@ -107,7 +120,14 @@ pub fn stream<E: Into<Failure> + 'static>(
     kind: &'static str,
     bytes: impl Stream<Item = Result<Bytes, E>> + Send + 'static,
 ) -> Response<Body> {
-    let frames = bytes.map(|piece| piece.map(Frame::data).map_err(Into::into));
+    stream_from(kind, bytes.map(|piece| piece.map_err(Into::into)).boxed())
+}
+
+fn stream_from(
+    kind: &'static str,
+    bytes: BoxStream<'static, Result<Bytes, Failure>>,
+) -> Response<Body> {
+    let frames = bytes.map(|piece| piece.map(Frame::data));
     let mut response = with(StatusCode::OK, StreamBody::new(frames).boxed_unsync());
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
     response
@@ -183,8 +203,8 @@ pub async fn whole_up_to(mut body: Body, bytes_max: usize) -> Result<Bytes, Faul
 const WHOLE_BYTES_MAX: usize = u32::MAX as usize;
 
 /// The text of a list, in pieces.
-struct Pieces<I> {
-    items: I,
+struct Pieces {
+    write_next: WriteNext,
     state: State,
 }
 
@@ -195,7 +215,7 @@ enum State {
     Ended,
 }
 
-impl<T: Serialize, I: Iterator<Item = T>> Iterator for Pieces<I> {
+impl Iterator for Pieces {
     type Item = Result<Bytes, Failure>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -204,16 +224,20 @@ impl<T: Serialize, I: Iterator<Item = T>> Iterator for Pieces<I> {
         }
         let mut piece = Vec::with_capacity(PIECE_BYTES + PIECE_BYTES / 4);
         while piece.len() < PIECE_BYTES {
-            let Some(item) = self.items.next() else {
-                piece.extend_from_slice(if self.state == State::Before { b"[]\n" } else { b"]\n" });
-                self.state = State::Ended;
-                break;
-            };
             piece.push(if self.state == State::Before { b'[' } else { b',' });
-            self.state = State::Inside;
-            if let Err(error) = serde_json::to_writer(&mut piece, &item) {
-                self.state = State::Ended;
-                return Some(Err(io::Error::from(error).into()));
+            match (self.write_next)(&mut piece) {
+                Some(Ok(())) => self.state = State::Inside,
+                Some(Err(error)) => {
+                    self.state = State::Ended;
+                    return Some(Err(io::Error::from(error).into()));
+                }
+                None => {
+                    // No item follows the comma that was just written.
+                    piece.pop_if(|byte| *byte == b',');
+                    piece.extend_from_slice(b"]\n");
+                    self.state = State::Ended;
+                    break;
+                }
             }
         }
         Some(Ok(piece.into()))

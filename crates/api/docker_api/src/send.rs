@@ -6,6 +6,7 @@
 
 use std::io;
 
+use futures::future::BoxFuture;
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
 use http_body_util::BodyExt;
 use hyper::client::conn::http1::{self, SendRequest};
@@ -27,6 +28,10 @@ pub struct Unsent {
     pub error: hyper::Error,
 }
 
+trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> Transport for S {}
+
 impl Line {
     /// Begins to speak; the connection ends with the last user of it.
     ///
@@ -36,14 +41,21 @@ impl Line {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let (sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        tokio::spawn(async move {
-            if let Err(error) = connection.with_upgrades().await {
-                tracing::debug!(%error, "a connection for requests has ended");
-            }
-        });
-        Ok(Self(sender))
+        Self::handshake(Box::new(stream)).await
+    }
+
+    /// Takes and returns boxes, so that hyper's client is compiled only here and only once.
+    fn handshake(stream: Box<dyn Transport>) -> BoxFuture<'static, io::Result<Self>> {
+        Box::pin(async move {
+            let (sender, connection) =
+                http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+            tokio::spawn(async move {
+                if let Err(error) = connection.with_upgrades().await {
+                    tracing::debug!(%error, "a connection for requests has ended");
+                }
+            });
+            Ok(Self(sender))
+        })
     }
 
     /// `true` if another request may be sent now.

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use docker_api::{Body, HijackedStream, Line, Unsent, escaped, fault_of};
+use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use pki::ClientFiles;
@@ -79,8 +80,14 @@ pub(crate) fn query<'a>(pairs: impl IntoIterator<Item = (&'a str, Option<&'a str
 impl Daemon {
     /// Sends a request without a body, whose answer has nothing to say.
     pub(crate) async fn act(&mut self, method: Method, path: &str) -> Result<(), CliError> {
+        self.fetch(method, path).await.map(drop)
+    }
+
+    /// Sends a request without a body, and returns the body of the response. The generic methods
+    /// only wrap this and its like, so that little code is compiled for each type.
+    async fn fetch(&mut self, method: Method, path: &str) -> Result<Bytes, CliError> {
         let answer = self.send(request(method, path, Body::default())?).await?;
-        whole(answer.into_body()).await.map(drop)
+        whole(answer.into_body()).await
     }
 
     /// The object at `path`.
@@ -88,7 +95,7 @@ impl Daemon {
     where
         T: DeserializeOwned + Default,
     {
-        read(self.send(request(Method::GET, path, Body::default())?).await?).await
+        decode(&self.fetch(Method::GET, path).await?)
     }
 
     /// A list, and a warning when no leader has confirmed it.
@@ -100,16 +107,18 @@ impl Daemon {
     where
         T: DeserializeOwned,
     {
-        let request = request(Method::GET, &wanted.of(path), Body::default())?;
-        let answer = self.send(request).await?;
+        decode(&self.fetch_list(&wanted.of(path)).await?)
+    }
+
+    async fn fetch_list(&mut self, path: &str) -> Result<Bytes, CliError> {
+        let answer = self.send(request(Method::GET, path, Body::default())?).await?;
         warn_when_stale(answer.headers());
-        read(answer).await
+        whole(answer.into_body()).await
     }
 
     /// The object at `path` as it comes, for those who print it.
     pub(crate) async fn show(&mut self, path: &str) -> Result<Json, CliError> {
-        let answer = self.send(request(Method::GET, path, Body::default())?).await?;
-        let bytes = whole(answer.into_body()).await?;
+        let bytes = self.fetch(Method::GET, path).await?;
         serde_json::from_slice(&bytes).map_err(|error| CliError::senseless(&error))
     }
 
@@ -132,13 +141,22 @@ impl Daemon {
         T: DeserializeOwned + Default,
     {
         let body = serde_json::to_vec(body).map_err(|error| CliError::senseless(&error))?;
+        decode(&self.post_bytes(path, body, login).await?)
+    }
+
+    async fn post_bytes(
+        &mut self,
+        path: &str,
+        body: Vec<u8>,
+        login: Option<&HeaderValue>,
+    ) -> Result<Bytes, CliError> {
         let mut request = request(Method::POST, path, docker_api::text(body).into_body())?;
         let kind = HeaderValue::from_static("application/json");
         request.headers_mut().insert(header::CONTENT_TYPE, kind);
         if let Some(login) = login {
             request.headers_mut().insert(REGISTRY_LOGIN, login.clone());
         }
-        read(self.send(request).await?).await
+        whole(self.send(request).await?.into_body()).await
     }
 
     /// Sends `body`; the connection is the program's from then on. With the type of what comes.
@@ -170,11 +188,20 @@ impl Daemon {
     where
         T: DeserializeOwned + Default,
     {
-        read(self.send(request(Method::DELETE, path, Body::default())?).await?).await
+        decode(&self.fetch(Method::DELETE, path).await?)
     }
 
     /// Sends a request. A refusal is an error.
-    pub(crate) async fn send(
+    ///
+    /// The future is boxed because nearly every command would otherwise embed it several times.
+    pub(crate) fn send(
+        &mut self,
+        request: Request<Body>,
+    ) -> BoxFuture<'_, Result<Response<Body>, CliError>> {
+        Box::pin(self.send_with_retry(request))
+    }
+
+    async fn send_with_retry(
         &mut self,
         request: Request<Body>,
     ) -> Result<Response<Body>, CliError> {
@@ -232,8 +259,11 @@ impl Daemon {
 pub(crate) async fn read<T: DeserializeOwned + Default>(
     answer: Response<Body>,
 ) -> Result<T, CliError> {
-    let bytes = whole(answer.into_body()).await?;
-    docker_api::read(&bytes).map_err(|wrong| types::Fault::from(wrong).into())
+    decode(&whole(answer.into_body()).await?)
+}
+
+fn decode<T: DeserializeOwned + Default>(bytes: &[u8]) -> Result<T, CliError> {
+    docker_api::read(bytes).map_err(|wrong| types::Fault::from(wrong).into())
 }
 
 async fn whole(body: Body) -> Result<Bytes, CliError> {
@@ -258,14 +288,17 @@ impl Lines {
     where
         T: DeserializeOwned + Default,
     {
+        self.next_line().await?.map(|line| decode(&line)).transpose()
+    }
+
+    async fn next_line(&mut self) -> Result<Option<BytesMut>, CliError> {
         loop {
             if let Some(end) = self.read.iter().position(|byte| *byte == b'\n') {
                 let line = self.read.split_to(end + 1);
                 if line.trim_ascii().is_empty() {
                     continue;
                 }
-                let object = docker_api::read(&line).map_err(types::Fault::from)?;
-                return Ok(Some(object));
+                return Ok(Some(line));
             }
             match piece(&mut self.body).await? {
                 Some(piece) => self.read.extend_from_slice(&piece),
