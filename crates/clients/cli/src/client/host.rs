@@ -1,0 +1,260 @@
+//! Parses `-H` and connects to the daemon over a Unix socket, ssh or TLS.
+//!
+//! There is no plain TCP: nothing crosses the network unencrypted.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::process::Stdio;
+use std::task::{Context, Poll};
+
+use docker_api::{Body, Line};
+use http::Method;
+use pki::ClientFiles;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::time::timeout;
+
+use super::{CONNECT_TIMEOUT, PATIENCE, lost, request};
+use crate::error::CliError;
+
+/// Where a daemon is, as `-H` says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Host {
+    Unix(PathBuf),
+    Ssh {
+        target: String,
+        port: Option<u16>,
+    },
+    /// Over TLS, with a certificate that the daemon knows.
+    Tcp {
+        host: String,
+        port: u16,
+    },
+}
+
+impl Host {
+    pub(crate) fn parse(text: &str) -> Result<Self, CliError> {
+        let wrong = |message: &str| {
+            CliError::usage("--host", format!("`{text}`: {message}")).hint(
+                "write unix:///path/to/shoal.sock, ssh://[user@]host[:port] or tcp://host:port",
+            )
+        };
+        match text.split_once("://") {
+            Some(("unix", path)) if path.starts_with('/') => Ok(Self::Unix(path.into())),
+            Some(("unix", _)) => Err(wrong("the path is not absolute")),
+            Some(("ssh", rest)) => parse_ssh(rest).map_err(|message| wrong(&message)),
+            Some(("tcp", rest)) => parse_tcp(rest).map_err(|message| wrong(&message)),
+            _ => Err(wrong("not a URL that is known")),
+        }
+    }
+
+    /// The socket's path; `None` for a daemon on another host.
+    pub(crate) fn socket(&self) -> Option<&Path> {
+        match self {
+            Self::Unix(path) => Some(path),
+            Self::Ssh { .. } | Self::Tcp { .. } => None,
+        }
+    }
+
+    pub(crate) async fn open(&self) -> Result<Line, CliError> {
+        let opened = match self {
+            Self::Unix(path) => Line::open(connect_unix(path).await?).await,
+            Self::Ssh { target, port } => Line::open(start_ssh(target, *port)?).await,
+            Self::Tcp { host, port } => Line::open(connect_tcp(host, *port).await?).await,
+        };
+        opened.map_err(|source| CliError::lost(format!("cannot talk to the daemon: {source}")))
+    }
+
+    /// Checks that a daemon which lets its caller wait still answers others. Not needed through
+    /// ssh, which notices by itself when the other side is gone.
+    pub(super) async fn check(&self) -> Result<(), CliError> {
+        let Self::Unix(path) = self else { return Ok(()) };
+        let asked = async {
+            let ping = request(Method::GET, "/_ping", Body::default())?;
+            self.open().await?.send(ping).await.map_err(|unsent| lost(&unsent))
+        };
+        let silent = |_| {
+            let (path, waited) = (path.display(), PATIENCE.as_secs());
+            let message = format!("the daemon at unix://{path} does not answer within {waited} s");
+            CliError::lost(message)
+        };
+        timeout(PATIENCE, asked).await.map_err(silent)?.map(drop)
+    }
+}
+
+fn parse_tcp(rest: &str) -> Result<Host, String> {
+    let rest = rest.strip_suffix('/').unwrap_or(rest);
+    let (host, port) = match rest.rsplit_once(':') {
+        Some((host, port)) if !port.contains(']') => {
+            let port = port.parse().map_err(|_| format!("`{port}` is not a port"))?;
+            (host, port)
+        }
+        _ => (rest, TLS_PORT),
+    };
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-_.:".contains(c);
+    if host.is_empty() || !host.chars().all(plain) {
+        return Err("the host's name is missing or wrong".into());
+    }
+    Ok(Host::Tcp { host: host.to_owned(), port })
+}
+
+fn parse_ssh(rest: &str) -> Result<Host, String> {
+    let rest = rest.strip_suffix('/').unwrap_or(rest);
+    let (target, port) = match rest.rsplit_once(':') {
+        Some((target, port)) => {
+            let port = port.parse().map_err(|_| format!("`{port}` is not a port"))?;
+            (target, Some(port))
+        }
+        None => (rest, None),
+    };
+    // ssh would take a target that begins with a dash for an option.
+    let host = target.rsplit_once('@').map_or(target, |(_, host)| host);
+    let plain = |c: char| c.is_ascii_alphanumeric() || "-_.@[]".contains(c);
+    if host.is_empty() || target.starts_with('-') || !target.chars().all(plain) {
+        return Err("the host's name is missing or wrong".into());
+    }
+    Ok(Host::Ssh { target: target.to_owned(), port })
+}
+
+async fn connect_unix(path: &Path) -> Result<UnixStream, CliError> {
+    timeout(CONNECT_TIMEOUT, UnixStream::connect(path))
+        .await
+        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        .map_err(|source| cannot_connect(path, &source))
+}
+
+/// The folder in which docker's clients have their certificates.
+fn certificates() -> PathBuf {
+    let given = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
+    let home = || Path::new(&given("HOME").unwrap_or_default()).join(".docker");
+    given("DOCKER_CERT_PATH").map_or_else(home, PathBuf::from)
+}
+
+async fn connect_tcp(
+    host: &str,
+    port: u16,
+) -> Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>, CliError> {
+    let folder = certificates();
+    let file = |name: &str| folder.join(name);
+    let files = ClientFiles { ca: file("ca.pem"), cert: file("cert.pem"), key: file("key.pem") };
+    let connector = files.connector().map_err(|error| {
+        CliError::failed(base::chain(&error).to_string())
+            .hint("name the folder of ca.pem, cert.pem and key.pem with DOCKER_CERT_PATH")
+    })?;
+    let opened = async {
+        let stream = TcpStream::connect((host, port)).await?;
+        connector.connect(host, stream).await
+    };
+    let late = || io::Error::from(io::ErrorKind::TimedOut);
+    let opened = timeout(CONNECT_TIMEOUT, opened).await.unwrap_or_else(|_| Err(late()));
+    opened.map_err(|source| {
+        CliError::lost(format!("cannot connect to the daemon at tcp://{host}:{port}: {source}"))
+    })
+}
+
+fn cannot_connect(path: &Path, source: &io::Error) -> CliError {
+    let message = format!("cannot connect to the daemon at unix://{}: {source}", path.display());
+    let hint = match source.kind() {
+        io::ErrorKind::PermissionDenied => "be root or a member of the group shoal",
+        _ => "is the daemon running? see `shoal daemon --help`, or name another with -H",
+    };
+    CliError::failed(message).hint(hint)
+}
+
+fn start_ssh(target: &str, port: Option<u16>) -> Result<SshStream, CliError> {
+    let mut command = Command::new("ssh");
+    if let Some(port) = port {
+        command.arg("-p").arg(port.to_string());
+    }
+    let mut child = command
+        .args(["-o", "ConnectTimeout=30", "-o", "ServerAliveInterval=20", "-T", "--", target])
+        .args(["shoal", "system", "dial-stdio"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::inherit())
+        .kill_on_drop(true)
+        .spawn()
+        .map_err(|source| {
+            CliError::failed(format!("cannot start ssh: {source}")).hint("install openssh-client")
+        })?;
+    let (Some(stdin), Some(stdout)) = (child.stdin.take(), child.stdout.take()) else {
+        return Err(CliError::failed("ssh has no standard input and output"));
+    };
+    Ok(SshStream { stdin, stdout, _child: child })
+}
+
+/// Standard input and output of an ssh that runs `shoal system dial-stdio` on the far side.
+struct SshStream {
+    stdin: ChildStdin,
+    stdout: ChildStdout,
+    /// Killed when the stream is dropped.
+    _child: Child,
+}
+
+impl AsyncRead for SshStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stdout).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for SshStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stdin).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stdin).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stdin).poll_shutdown(context)
+    }
+}
+
+/// Docker's, for TLS.
+const TLS_PORT: u16 = 2376;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts() {
+        for (text, host) in [
+            ("unix:///run/shoal/shoal.sock", Host::Unix("/run/shoal/shoal.sock".into())),
+            ("ssh://root@a.b:22", Host::Ssh { target: "root@a.b".into(), port: Some(22) }),
+            ("ssh://a/", Host::Ssh { target: "a".into(), port: None }),
+            ("tcp://a.b:99", Host::Tcp { host: "a.b".into(), port: 99 }),
+            ("tcp://[::1]", Host::Tcp { host: "::1".into(), port: 2_376 }),
+        ] {
+            assert_eq!(Host::parse(text).unwrap(), host, "{text}");
+        }
+        for text in [
+            "",
+            "/run/shoal.sock",
+            "unix://run/x",
+            "http://1.2.3.4:2375",
+            "tcp://a b",
+            "tcp://a:x",
+            "ssh://",
+            "ssh://-oProxyCommand=x",
+            "ssh://a b",
+            "ssh://a:x",
+        ] {
+            let error = Host::parse(text).unwrap_err();
+            assert!(error.message.starts_with("--host: "), "{text}: {error}");
+            assert_eq!(error.exit, crate::error::Exit::Usage);
+        }
+    }
+}
