@@ -28,7 +28,8 @@ pub struct Unsent {
     pub error: hyper::Error,
 }
 
-trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
+/// A byte stream that HTTP runs over.
+pub(crate) trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Transport for S {}
 

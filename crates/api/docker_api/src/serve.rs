@@ -11,6 +11,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
+use futures::future::BoxFuture;
 use http::{Request, Response, Version, header};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -23,6 +24,7 @@ use tokio::time::timeout;
 use crate::answer::Body;
 use crate::limits::{IDLE_MAX, KEEP_ALIVE, SILENCE_MAX};
 use crate::rest::Rest;
+use crate::send::Transport;
 
 /// Connection preface of an HTTP/2 client (RFC 9113, section 3.4).
 const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -32,12 +34,24 @@ const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 ///
 /// # Errors
 /// The connection broke, or the caller said nothing.
-pub async fn serve<S, F, R>(mut stream: S, answer: F) -> io::Result<()>
+pub fn serve<S, F, R>(stream: S, answer: F) -> BoxFuture<'static, io::Result<()>>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     F: Fn(Request<Body>) -> R + Send + 'static,
     R: Future<Output = Response<Body>> + Send + 'static,
 {
+    serve_boxed(Box::new(stream), Box::new(move |request| Box::pin(answer(request))))
+}
+
+type Handler = Box<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send>;
+
+/// Takes and returns boxes, so that hyper's HTTP/1 and HTTP/2 servers are compiled once, here,
+/// instead of once for every kind of stream and handler.
+fn serve_boxed(stream: Box<dyn Transport>, answer: Handler) -> BoxFuture<'static, io::Result<()>> {
+    Box::pin(serve_connection(stream, answer))
+}
+
+async fn serve_connection(mut stream: Box<dyn Transport>, answer: Handler) -> io::Result<()> {
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the caller says nothing");
     let (head, is_http2) = timeout(SILENCE_MAX, greeting(&mut stream)).await.map_err(late)??;
     let stream = TokioIo::new(PeekedStream { head, stream });

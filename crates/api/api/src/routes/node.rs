@@ -20,6 +20,7 @@ pub(crate) mod system;
 pub(crate) mod top;
 pub(crate) mod volumes;
 
+use futures::future::BoxFuture;
 use interfaces::runtime::RuntimeError;
 use tracing::Instrument as _;
 use types::{ErrorCode, Fault};
@@ -52,6 +53,8 @@ fn bare_fault(error: RuntimeError) -> Fault {
 pub(crate) async fn finish<T: Send + 'static>(
     work: impl Future<Output = Result<T, Fault>> + Send + 'static,
 ) -> Result<T, Fault> {
+    // Boxed, so that tokio's task machinery is compiled per result type, not per caller.
+    let work: BoxFuture<'static, Result<T, Fault>> = Box::pin(work);
     let broken = |_| Fault::new(ErrorCode::Internal, "the change has stopped");
     tokio::spawn(work.in_current_span()).await.map_err(broken)?
 }
