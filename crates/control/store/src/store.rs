@@ -342,6 +342,8 @@ impl<M: Machine> RaftStore<M> {
             self.check_writable(room, payload.len())?;
             // Unconstrained: it is handed over at the first poll, whatever else the task polls.
             let write = tokio::task::unconstrained(self.write(Payload(payload.clone()), term));
+            // A timeout doesn't withdraw the entry. It may still be committed, so the outcome is
+            // unknown.
             let forward = match tokio::time::timeout_at(deadline, write).await {
                 Err(_) => return Err(ProposeError::Unknown),
                 Ok(None) => return Err(self.stopped()),

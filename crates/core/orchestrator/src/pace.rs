@@ -19,10 +19,13 @@ pub(crate) struct Pace {
 
 impl Pace {
     pub(crate) fn of(turn: &mut Turn<'_>, kept: &KeptSlots<'_>, config: &UpdateConfig) -> Self {
+        // As in Docker, a parallelism of 0 replaces all tasks at once.
         let most = match config.parallelism {
             0 => usize::MAX,
             count => usize::try_from(count).unwrap_or(usize::MAX),
         };
+        // The slots in progress are counted from the tasks every time, so the budget needs no state
+        // of its own and survives a change of leader.
         let busy = kept.iter().filter(|slot| is_under_way(turn, slot, config)).count();
         Self { order: config.order, left: most.saturating_sub(busy) }
     }
@@ -41,6 +44,8 @@ impl Pace {
         match first {
             // What runs is stopped once its successor does: see `restart::decide_surplus`.
             true => turn.create(slot.key, TaskState::Running),
+            // The replacement is only prepared. `restart::decide_release` starts it once the old
+            // task has stopped.
             false => turn.replace(slot.key, current, TaskState::Ready),
         }
     }
@@ -76,6 +81,8 @@ fn is_under_way(turn: &mut Turn<'_>, slot: &SlotView<'_>, config: &UpdateConfig)
     let state = current.status.state;
     if state == TaskState::Running {
         let steady = if config.order == UpdateOrder::StartFirst { STEADY } else { Millis::ZERO };
+        // A running replacement keeps its share of the budget until the update delay has passed.
+        // With start-first, also until its predecessor may be stopped.
         let rested = current.status.at + config.delay.as_millis().max(steady);
         // The first task of a slot took nobody's place.
         let is_replacement = turn.is_of_update(current) || slot.tasks.len() > 1;

@@ -43,6 +43,7 @@ pub(crate) fn decide_update(turn: &mut Turn<'_>, kept: &KeptSlots<'_>) {
     });
     let config = config_of(&turn.service.spec, Some(status.state));
     let failures = find_failures(turn, kept, &config, status.started);
+    // The ratio is over all slots, not just those that have been updated so far.
     let ratio = failures.len() as f64 / kept.len().max(1) as f64;
     if let Some(first) = failures.first()
         && config.failure_action != FailureAction::Continue
@@ -103,6 +104,7 @@ fn decide_end(
         }
         running += 1;
     }
+    // Failures within the allowed ratio count as done, or the update would never complete.
     if running + failures < kept.len() {
         return;
     }

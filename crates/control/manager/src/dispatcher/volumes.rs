@@ -96,6 +96,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             Ok(volumes) => volumes,
             Err(fault) => return tracing::warn!(node.id = %node, %fault, "report passed over"),
         };
+        // Ages and sizes change with every report. Only decide early if a state has changed.
         let gist = |volumes: &NodeVolumes| {
             let states =
                 volumes.replicas.iter().map(|one| (one.generation, one.state, one.outcome.clone()));
@@ -118,6 +119,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
 
     pub(super) fn leases_of(&mut self, node: NodeId) -> Vec<v1::VolumeNumber> {
         let now = self.clock.monotonic();
+        // A deposed leader may not know it yet. If it kept renewing leases, the primary could still
+        // be writing when the new leader fails the volume over.
         let is_confirmed =
             self.volumes.confirmed().is_some_and(|at| now.0 <= at.0 + CONFIRMATION_MAX.0);
         let Some(names) = self.volumes.copied.get(&node).filter(|_| is_confirmed) else {
@@ -125,6 +128,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         };
         // The loop's own copy may lack what it has just proposed.
         let view = self.store.snapshot();
+        // Once a failover is proposed it may be committed, so its old primary gets no more
+        // renewals.
         let own = names.iter().filter_map(|name| view.volume(name)).filter(|volume| {
             volume.home == Some(node) && !self.volumes.undecided.contains(&volume.id)
         });
@@ -204,6 +209,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let is_due = volumes.confirmed().is_none_or(|at| at.0 + LOOK_PERIOD.0 <= now.0);
         if is_due && !volumes.copied.is_empty() && volumes.confirming.is_empty() {
             let store = self.store.clone();
+            // The confirmation counts from when the read began, because leadership may have been
+            // lost by the time it returns.
             volumes.confirming.spawn(async move { store.read_barrier().await.ok().map(|()| now) });
         }
     }

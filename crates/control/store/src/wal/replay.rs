@@ -111,6 +111,8 @@ impl ReplayedLog {
                 }
                 Err(FrameError::Key) => return Err(WalError::Key(disk.path(&name))),
                 Err(FrameError::Invalid) => match bound {
+                    // A segment's first commit is synced before the file gets its name, so it can't
+                    // be torn.
                     Bound::Torn if at > DATA_OFFSET && !walk.commit_behind() => break,
                     Bound::Torn | Bound::Exactly(_) => {
                         return Err(WalError::corrupt(

@@ -144,6 +144,7 @@ impl Writer {
     /// Writes until the other end of `queue` is dropped and everything is on disk.
     pub(crate) fn run(mut self, queue: &Receiver<Item>) {
         loop {
+            // While disk space is short, wake up periodically to retry even if nothing is queued.
             let waiting = !self.stalled.is_empty() || self.lacks_spare();
             let first = match waiting {
                 false => queue.recv().map_err(|_| RecvTimeoutError::Disconnected),
@@ -157,6 +158,7 @@ impl Writer {
                 Err(RecvTimeoutError::Disconnected) => break,
             }
             let mut bytes: usize = 0;
+            // Group commit: everything that queued up during the last sync shares the next one.
             while bytes < COMMIT_BYTES_MAX {
                 match queue.try_recv() {
                     Ok(item) => {
@@ -267,6 +269,8 @@ impl Writer {
             let millis = took.as_millis() as u64;
             tracing::warn!(millis, bytes = buffer.len(), "disk is slow to sync the log");
         }
+        // After a failed sync the kernel may have dropped the dirty pages, so a retry could report
+        // success for data that is not on disk.
         if let Err(error) = written {
             let path = self.disk.path(&segment_name(current.sequence));
             let reason =
@@ -317,6 +321,7 @@ impl Writer {
         let Some(file) = self.spare.take() else { return self.shared.poisoned().is_some() };
         let sequence = self.current.sequence + 1;
         let state = Record::State { vote: self.vote.clone(), purged: self.purged.clone() };
+        // Recording where the old segment ends lets replay tell damage there from a torn write.
         let previous = Previous::ValidTo(self.current.offset);
         let begun = begin_segment(&*self.disk, &self.key, file, sequence, previous, &[state]);
         match begun {
@@ -367,6 +372,8 @@ impl Writer {
         });
         match fits {
             Some(segment) if self.lacks_spare() && self.preparing.is_none() => {
+                // The old frames need no wiping: their checksums don't match the next segment's
+                // salt.
                 self.disk.rename(name, SPARE)?;
                 self.spare = Some(segment.file);
                 self.shared.spare_missing.store(false, Ordering::Relaxed);
