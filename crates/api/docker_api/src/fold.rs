@@ -48,13 +48,10 @@ pub(crate) fn document(body: &[u8]) -> Result<Value, BadJson> {
     if body.iter().all(u8::is_ascii_whitespace) {
         return Ok(Value::Null);
     }
-    match serde_json::from_slice(body) {
-        Ok(value) => Ok(value),
-        Err(error) if error.to_string().starts_with("trailing characters") => {
-            Err(de::Error::custom("unexpected content after JSON"))
-        }
-        Err(error) => Err(de::Error::custom(format!("invalid JSON: {error}"))),
-    }
+    let mut parser = serde_json::Deserializer::from_slice(body);
+    let invalid = |error| <BadJson as de::Error>::custom(format!("invalid JSON: {error}"));
+    let value = serde::Deserialize::deserialize(&mut parser).map_err(invalid)?;
+    parser.end().map(|()| value).map_err(|_| de::Error::custom("unexpected content after JSON"))
 }
 
 impl BadJson {
