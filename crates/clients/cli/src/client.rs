@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use docker_api::{Body, HijackedStream, Line, Unsent, escaped, fault_of};
-use futures::future::BoxFuture;
+use futures::future::LocalBoxFuture;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 use serde::Serialize;
@@ -192,7 +192,7 @@ impl Daemon {
     pub(crate) fn send(
         &mut self,
         request: Request<Body>,
-    ) -> BoxFuture<'_, Result<Response<Body>, CliError>> {
+    ) -> LocalBoxFuture<'_, Result<Response<Body>, CliError>> {
         Box::pin(self.send_with_retry(request))
     }
 

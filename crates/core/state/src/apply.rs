@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use base::{IdSource, Timestamp};
 use types::{
-    Claims, Cluster, ClusterSpec, ErrorCode, Fault, Meta, Node, NodeId, NodeSpec, ServiceId, Slot,
-    Task, TaskId, TaskState, TaskStatus, limits,
+    Claims, Cluster, ClusterSpec, Meta, Node, NodeId, NodeSpec, ServiceId, Slot, Task, TaskId,
+    TaskState, TaskStatus, limits,
 };
 
 use crate::change::{Change, ChangeSet};

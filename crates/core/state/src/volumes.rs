@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use types::{Fault, NodeId, Service, ServiceSpec, Task, Volume, VolumePhase, limits};
 
-use crate::apply::Refusal;
+use crate::Refusal;
 use crate::{Event, Snapshot};
 
 impl Snapshot {

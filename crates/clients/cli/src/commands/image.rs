@@ -30,7 +30,7 @@ use types::ImageName;
 
 use super::batch;
 use super::space::Prune;
-use super::{Failures, confirmed, now, print, print_inspected, print_line, unknown_filter};
+use super::{Failures, confirmed, now, print, print_line, unknown_filter};
 use crate::args::InspectFormat;
 use crate::args::{Filters, ListFormat};
 use crate::client::{Daemon, Lines, ListFilters, query, request};

@@ -8,13 +8,12 @@ pub(crate) mod cluster;
 use std::collections::BTreeMap;
 
 use clap::Subcommand;
-use docker_api::escaped;
 use serde::Deserialize;
 use serde_json::json;
-use types::{ErrorCode, Labels};
+use types::Labels;
 
 use super::batch::{self, IfMissing};
-use super::{Failures, confirmed, print_inspected, print_line, unknown_filter, wanted};
+use super::{confirmed, print_line, unknown_filter, wanted};
 use crate::args::{Filters, InspectFormat, ListFormat, Pruning};
 use crate::client::{Daemon, ListFilters};
 use crate::error::CliError;

@@ -3,8 +3,6 @@
 //! Owns: their options and output. Does not know: registries; the daemon asks them.
 //! Invariant: a request carries the login of the registry that it names, and no other.
 
-use std::io;
-
 use docker_api::escaped;
 use http::{Method, Response};
 use serde_json::{Value, json};

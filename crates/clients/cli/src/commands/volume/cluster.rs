@@ -3,7 +3,6 @@
 //! Owns: the words for copies and backups. Does not know: how data is moved.
 //! Invariant: a copy or a backup that is only asked for does not count as one.
 
-use std::io;
 use std::time::Duration;
 
 use base::Timestamp;
