@@ -1,25 +1,21 @@
-//! Access: whether a caller may do what it asks for.
+//! Decides whether a caller may make a request, from its role, the required permission and the
+//! target object.
 //!
-//! Owns: the decision, from the caller's role, the right that a request needs, and its object.
-//! Does not know: routes, users, tokens.
-//! Invariant: what is not allowed is refused: an object of no stack belongs to callers for all
-//! stacks.
+//! Access is denied by default. An object outside any stack is only accessible to callers whose
+//! role covers all stacks.
 
 use types::{Caller, ErrorCode, Fault, Right};
 
-/// Object of a request.
+/// The object that a request acts on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Object<'a> {
-    /// No single one: a list, or the caller's own connection.
+    /// No single object: a list, or the caller's own connection.
     None,
     /// With the stack that it belongs to, if there is one.
     One { name: &'a str, stack: Option<&'a str> },
 }
 
-/// Allows a request, or says what is missing.
-///
-/// # Errors
-/// The caller's role does not include `right`, or not for this object.
+/// Fails if the caller's role doesn't grant the permission for this object.
 pub fn decide(caller: &Caller, right: Right, object: Object<'_>) -> Result<(), Fault> {
     let refused = |why: String| {
         let message = format!("Permission denied: {} {why}", caller.name);

@@ -1,8 +1,6 @@
-//! What a running task is given when somebody connects it to a further network.
+//! Allocates addresses when a running task or a standalone container connects to a network.
 //!
-//! Owns: its addresses there, and whether the network has to become larger for them.
-//! Does not know: who asks, and whether the task may be connected.
-//! Invariant: the addresses are free in the snapshot that was looked at; `apply` has the last word.
+//! The addresses are free in the given snapshot, and `apply` checks them again.
 
 use std::net::IpAddr;
 
@@ -17,14 +15,12 @@ use crate::network;
 #[derive(Clone, Debug, PartialEq)]
 pub enum Connecting {
     With(Attachment),
-    /// The network is full: this makes it larger, then ask again.
+    /// The network is full. Apply this change to grow it, then try again.
     After(ChangeSet),
 }
 
-/// Addresses for one more task on a network: those that are asked for, else the next free ones.
-///
-/// # Errors
-/// When an address is no task's to have, or taken; or when none is left.
+/// Allocates the requested addresses, or else the next free ones. Fails if an address is
+/// unassignable or taken, or if none is left.
 pub fn connect(
     view: &Snapshot,
     now: Timestamp,
@@ -69,11 +65,9 @@ pub fn connect(
     Ok(Connecting::With(attachment))
 }
 
-/// Fills in the addresses of a guest: those that it asks for, or has, or the next free ones.
-/// Returns a change when a network must become larger first; ask again after it.
-///
-/// # Errors
-/// As [`connect`]; and when a network does not exist.
+/// Fills in an external endpoint's addresses: those it requests or already has, or the next free
+/// ones. If a network must grow first, returns that change; call again after applying it. Fails
+/// like [`connect`], and if a network doesn't exist.
 pub fn place_guest(
     view: &Snapshot,
     now: Timestamp,
@@ -86,7 +80,7 @@ pub fn place_guest(
         let network = view.network(id).ok_or_else(missing)?;
         let held = known.and_then(|known| known.connection(id)).map(|one| one.attachment);
         *attachment = match held {
-            // Each node gives out the addresses of such a network itself.
+            // Each node allocates the addresses of such a network itself.
             _ if network.spec.driver.is_of_nodes() => Attachment::bare(id),
             Some(held) if held.grants(attachment) => held,
             _ => match connect(view, now, network, &attachment.addresses().collect::<Vec<_>>())? {

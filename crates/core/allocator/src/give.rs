@@ -1,8 +1,7 @@
-//! Giving addresses out, in a circle.
+//! Finds free addresses, round-robin within each subnet.
 //!
-//! Owns: the next free address of a network, and what one plan has given.
-//! Does not know: to whom. Invariant: what is given is held by nobody, does not rest, and is no
-//! address that a service asks for by name.
+//! An allocated address has no other owner, is not quarantined, and is not a fixed address of any
+//! service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,11 +12,11 @@ use types::{Family, Network, NetworkId, Subnet};
 
 use crate::network::extend;
 
-/// How long what was freed has to rest.
+/// Which quarantine period applies.
 #[derive(Clone, Copy)]
 enum Rest {
     Whole,
-    /// There is no other left.
+    /// Used when no other address is free.
     Short,
 }
 
@@ -98,7 +97,7 @@ impl<'a> Allocations<'a> {
             && self.view.fixed_for(network, address).is_none()
     }
 
-    /// Takes an address that is asked for by name; `false` while somebody else holds it.
+    /// Claims a specific address. Returns `false` while it has another owner.
     pub(crate) fn take(&mut self, network: NetworkId, address: IpAddr) -> bool {
         self.view.holder(network, address).is_none() && self.taken.insert((network, address))
     }

@@ -1,9 +1,8 @@
-//! What nodes, networks, services and tasks are given before anything can run.
+//! Allocates node numbers, VNIs, subnets, virtual addresses, ports and task addresses, and moves
+//! tasks from New to Pending.
 //!
-//! Owns: a node's number; a network's identifier, subnets and MTU; virtual addresses and ports of
-//! services; addresses of tasks, and with them their step from New to Pending.
-//! Does not know: where tasks go. Invariant: what is given is held by one object at a time, and
-//! given out in a circle, so that what was freed rests.
+//! Each resource has one owner at a time. Allocation is round-robin and freed resources are
+//! quarantined, so they are not reused soon.
 
 mod connect;
 mod give;
@@ -21,7 +20,7 @@ pub use connect::{Connecting, connect, place_guest};
 /// Node numbers fit 24 bits: they become part of addresses.
 const NODE_NUMBER_MAX: u32 = (1 << 24) - 2;
 
-/// The decider of what is given out.
+/// The decider that allocates network resources.
 #[derive(Debug)]
 pub struct Allocator;
 
@@ -63,7 +62,7 @@ impl Decider for Allocator {
                     dirty.insert(Key::Service(*id));
                 }
                 Some(_) => {}
-                // What it had is free: somebody may have waited for it.
+                // Its resources are free now, and other services may be waiting for them.
                 None => dirty.extend(waiting_services(view)),
             },
             Event::Task { task, service, .. } => {
@@ -94,20 +93,20 @@ impl Decider for Allocator {
     }
 }
 
-/// It has, or should have, something of a network.
+/// `true` if the service has or needs network resources.
 fn is_networked(service: &Service) -> bool {
     service.endpoint.is_some()
         || !service.spec.ports().is_empty()
         || !service.spec.task.networks.is_empty()
 }
 
-/// Services with tasks that wait to be given something. Seldom any: new tasks stay so only for want
-/// of something.
+/// Services whose tasks wait for an allocation. Usually none, since tasks only stay New when
+/// something is exhausted.
 fn waiting_services(view: &Snapshot) -> impl Iterator<Item = Key> {
     view.fresh_services().map(Key::Service)
 }
 
-/// Networks that have no subnet or identifier yet: only the end of another network frees one.
+/// Networks without a subnet or VNI. Only removing another network frees one.
 fn waiting_networks(view: &Snapshot) -> impl Iterator<Item = Key> {
     let waits = |network: &&std::sync::Arc<types::Network>| {
         network.spec.driver == NetworkDriver::Overlay && !network.is_allocated()

@@ -1,7 +1,6 @@
-//! What a network is given: its identifier, its subnets, its MTU.
+//! Allocates a network's VNI, subnets and MTU.
 //!
-//! Owns: choosing them. Does not know: who is attached.
-//! Invariant: no subnet overlaps with that of another network, or with a route that a node reports.
+//! A subnet never overlaps another network's, or a route that a node has reported.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -13,12 +12,12 @@ use types::{
     Cluster, Family, Network, NetworkDriver, NetworkId, POOL_DEFAULT, POOL_MASK, Subnet, limits,
 };
 
-/// Every link of its own (RFC 4291, section 2.5.4).
+/// The standard prefix length of a link (RFC 4291, section 2.5.4).
 const PREFIX_V6: u8 = 64;
-/// Of Ethernet, where no node has said another.
+/// Ethernet's MTU, used until a node reports one.
 const MTU_DEFAULT: u32 = 1_500;
 
-/// Gives a network what it lacks.
+/// Allocates whatever the network still lacks.
 pub(crate) fn decide(view: &Snapshot, now: Timestamp, id: NetworkId) -> Plan {
     let mut plan = Plan::default();
     let (Some(network), Some(cluster)) = (view.network(id), view.cluster()) else { return plan };
@@ -54,8 +53,8 @@ pub(crate) fn decide(view: &Snapshot, now: Timestamp, id: NetworkId) -> Plan {
     plan
 }
 
-/// The change that gives a full network one subnet more; `None` when there is none to be had, or
-/// when its subnets are a user's choice.
+/// Returns the change that adds a subnet to a full network. `None` if the pools are exhausted, or
+/// if the user chose the subnets.
 pub(crate) fn extend(view: &Snapshot, network: &Network, family: Family) -> Option<ChangeSet> {
     let chosen = network.spec.pools_of(family).next().is_some();
     if chosen || network.subnets.len() >= limits::SUBNETS_PER_NETWORK_MAX {
@@ -91,7 +90,7 @@ fn mtu(view: &Snapshot, network: &Network) -> u32 {
     known.min().unwrap_or(MTU_DEFAULT).saturating_sub(overhead)
 }
 
-/// The first subnet of the cluster's pools that nobody has and no node has a route to.
+/// The first subnet in the cluster's pools that no network uses and no node has a route to.
 fn further(
     view: &Snapshot,
     network: &Network,
@@ -107,7 +106,7 @@ fn further(
     net.map(|net| Subnet::new(net, None, None))
 }
 
-/// Pools with the length of their subnets; what cannot be one was refused when it was set.
+/// The pools with their subnet lengths. Invalid ones were rejected when they were set.
 fn pools(cluster: &Cluster) -> impl Iterator<Item = (Ipv4Net, u8)> {
     let length = u8::try_from(cluster.address_pool_mask).ok().filter(|length| *length != 0);
     let length = length.unwrap_or(POOL_MASK as u8);
@@ -116,7 +115,7 @@ fn pools(cluster: &Cluster) -> impl Iterator<Item = (Ipv4Net, u8)> {
     own.chain(default).filter_map(move |text| Some((text.parse().ok()?, length)))
 }
 
-/// Ranges of addresses that are somebody's, by their first one.
+/// Address ranges that are in use, keyed by their first address.
 struct UsedRanges(BTreeMap<u128, u128>);
 
 impl UsedRanges {
@@ -129,7 +128,7 @@ impl UsedRanges {
         }
         own.subnets.iter().chain(chosen).for_each(|subnet| take(subnet.net));
         for node in view.nodes() {
-            // A default route leads everywhere and says nothing.
+            // Default routes overlap everything, so they are ignored.
             let routes = node.description.data_path.routes.iter();
             routes.filter(|net| net.prefix_len() > 0).copied().for_each(&mut take);
         }

@@ -1,7 +1,6 @@
-//! Why a service waits for something to be given, in one sentence on it.
+//! Records on a service why it is waiting for an allocation.
 //!
-//! Owns: the allocator's reason. Invariant: it is written when its code changes, and otherwise at
-//! most every five seconds.
+//! The reason is written at once when its code changes, and otherwise at most every five seconds.
 
 use base::Timestamp;
 use state::{Author, Change, ChangeSet, Plan};
@@ -26,7 +25,7 @@ pub(crate) fn set(
     }
 }
 
-/// Nothing waits any more.
+/// Clears the reason once nothing is waiting.
 pub(crate) fn clear(plan: &mut Plan, service: &Service) {
     if known(service).is_some() {
         let decider = Author::Allocator.name().to_owned();

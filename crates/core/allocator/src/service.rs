@@ -1,8 +1,6 @@
-//! What a service and its new tasks are given: virtual addresses, ports, addresses.
+//! Allocates a service's virtual addresses and ports, and the addresses of its new tasks.
 //!
-//! Owns: the wanted endpoint of a service, the attachments of its new tasks, and why they wait.
-//! Does not know: where tasks go. Invariant: the endpoint is given before the tasks, and a task is
-//! given everything at once or nothing.
+//! The service is allocated before its tasks, and a task gets all its addresses or none.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -24,7 +22,7 @@ const ATTACHED_PER_PLAN_MAX: usize = 2_000;
 /// Tasks admitted by one plan that need nothing.
 const ADMITTED_PER_PLAN_MAX: usize = 20_000;
 
-/// Why something cannot be given now.
+/// Why something can't be allocated now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Lack {
     pub(crate) code: &'static str,
@@ -64,7 +62,7 @@ pub(crate) fn decide(view: &Snapshot, now: Timestamp, id: ServiceId) -> Plan {
     plan
 }
 
-/// Tries to make a full network larger; else says why the service waits.
+/// Grows a full network if possible. Otherwise records why the service waits.
 fn lacking(
     plan: &mut Plan,
     view: &Snapshot,
@@ -83,7 +81,8 @@ fn lacking(
         return;
     }
     reason::set(plan, now, service, count, lack.code, &lack.text);
-    // What rests is free again by itself; everything else comes with an event.
+    // A quarantine expires without an event, so set a timer. Everything else is freed with an
+    // event.
     if let Some(at) = view.next_rested(now) {
         let early = Timestamp(at.0.saturating_sub(limits::REST_PERIOD.0 - limits::REST_MIN.0));
         plan.wake(if early > now { early } else { at });
@@ -128,7 +127,7 @@ fn endpoint(
     Ok((!is_empty).then_some(Endpoint { vips, ports }))
 }
 
-/// The other service that still has a port of the mesh.
+/// Another service that still has this mesh port.
 fn foreign(view: &Snapshot, own: ServiceId, port: &PortSpec) -> Option<ServiceId> {
     let holder = match port.mode {
         PublishMode::Ingress => view.mesh_port(port.protocol, port.published),
@@ -193,7 +192,7 @@ fn not_free(network: &Network, address: IpAddr) -> Lack {
     Lack::new("address-taken", format!("address {address} of network {name} is not free yet"))
 }
 
-/// The number that a port was given before, or the next free one of the circle.
+/// The port that was allocated before, or else the next free one.
 fn dynamic_port(
     view: &Snapshot,
     now: Timestamp,
@@ -231,7 +230,7 @@ fn dynamic_port(
     Ok(PortSpec { published: number, ..asked.clone() })
 }
 
-/// Admits new tasks: those that need nothing in bulk, the others with what they are given.
+/// Moves new tasks to Pending: in bulk if they need no addresses, otherwise with their addresses.
 fn admit(
     view: &Snapshot,
     now: Timestamp,

@@ -1,4 +1,5 @@
-//! What is given out: held by one object at a time, in a circle, after a rest, and never leaked.
+//! Tests that resources have one owner, are allocated round-robin after a quarantine, and never
+//! leak.
 
 #![allow(clippy::unwrap_used)] // helpers of tests, outside a test function
 use std::collections::{BTreeMap, BTreeSet};
@@ -305,7 +306,7 @@ fn a_running_task_is_connected_and_what_it_had_rests_when_it_is_not_any_more() {
     assert!(world.try_apply(Author::Allocator, gone).is_err(), "it is not there any more");
     assert_eq!(world.address(task, network), None);
     assert_eq!(world.connect(task, network, "").unwrap().to_string(), "10.9.0.5", "it rests");
-    // With the task, what it was connected to is gone.
+    // Removing the task also removes its connections.
     for task in [task, bare] {
         world.end(task);
     }
@@ -354,7 +355,7 @@ fn a_freed_address_rests_and_the_circle_goes_on_from_the_last_one() {
     assert_eq!(given.len(), 11);
     assert_eq!(world.reason(service).as_deref(), Some("network-full"), "it is the user's subnet");
     let waiting = world.view.fresh_tasks(service).next().unwrap();
-    // With no other left, and no way to make the subnet larger, a short rest is enough.
+    // If no other address is left and the network can't grow, the short quarantine applies.
     world.pass(limits::REST_MIN);
     assert_eq!(world.address(waiting, network), Some(address));
     assert_eq!(world.reason(service), None);
@@ -447,7 +448,8 @@ fn slots_get_their_fixed_addresses_and_others_keep_off_them() {
     }
     let first = world.start(service, 1);
     assert_eq!(world.address(first, network), Some(fixed[0]));
-    // The next one of the slot waits for it, and needs no rest: it is the same name's address.
+    // The slot's next task waits for the address, and skips the quarantine because it has the same
+    // name.
     let next = world.start(service, 1);
     assert_eq!(world.address(next, network), None);
     world.end(first);
@@ -601,10 +603,10 @@ fn networks_have_the_same_subnet_when_both_were_made_so_and_no_task_is_on_both()
     };
     assert_eq!(nets(red, &world), ["10.77.0.0/24"]);
     assert_eq!(nets(blue, &world), ["10.77.0.0/16"]);
-    // Both must have been made so.
+    // Both networks must allow it.
     let refused = world.overlapping(3, "10.77.1.0/24", false).unwrap_err().to_string();
     assert!(refused.contains("overlaps with subnet 10.77.0.0/16 of network net2"), "{refused}");
-    // What is chosen for one of them meets nobody.
+    // An automatically chosen subnet overlaps nothing.
     let free = world.overlapping(4, "", true).unwrap();
     let chosen = nets(free, &world);
     assert!(!chosen.is_empty() && !chosen[0].starts_with("10.77."), "{chosen:?}");

@@ -1,7 +1,6 @@
-//! Prints an error with all its causes on one line.
+//! Formats an error and all its causes on one line.
 //!
-//! Owns: the only place where a chain of sources is turned into text.
-//! Invariant: every link is printed once; `Display` of our errors never repeats its source.
+//! The `Display` of Shoal's errors never repeats its source, so each cause is printed once.
 
 use std::error::Error;
 use std::fmt::{self, Display, Formatter};
@@ -12,7 +11,7 @@ pub fn chain<'a>(error: &'a (dyn Error + 'static)) -> Chain<'a> {
     Chain(error)
 }
 
-/// Adapter made by [`chain`].
+/// The adapter that [`chain`] returns.
 pub struct Chain<'a>(&'a (dyn Error + 'static));
 
 impl Display for Chain<'_> {
@@ -28,7 +27,7 @@ impl Display for Chain<'_> {
     }
 }
 
-/// A chain longer than this is cut: it would be a cycle or a mistake.
+/// Longer chains are cut off, since they can only be a cycle or a bug.
 const LINKS_MAX: usize = 32;
 
 #[cfg(test)]

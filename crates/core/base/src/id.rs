@@ -1,8 +1,6 @@
-//! The 128-bit identity of every object.
+//! The 128-bit ID of every cluster object, written as 25 base-36 characters like Swarm's IDs.
 //!
-//! Owns: the number, its 25-character base 36 text, and the seeded source of new ones.
-//! Does not know: randomness of the machine; a source is seeded by whoever wires it.
-//! Invariant: zero is not an identity, so `Option<Id>` costs no space.
+//! Zero is not a valid ID, so `Option<Id>` takes no extra space.
 
 use std::fmt::{self, Debug, Display, Formatter};
 use std::num::NonZeroU128;
@@ -18,7 +16,7 @@ impl Id {
     /// Number of characters of the text form.
     pub const TEXT_LEN: usize = 25;
 
-    /// `None` for zero, which is not an identity.
+    /// Returns `None` for zero, which is not a valid ID.
     #[must_use]
     pub const fn from_u128(number: u128) -> Option<Self> {
         match NonZeroU128::new(number) {
@@ -68,7 +66,7 @@ impl Debug for Id {
     }
 }
 
-/// The text is not an identity.
+/// The text is not a valid ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("id must be {} characters of 0-9 and a-z, not zero", Id::TEXT_LEN)]
 pub struct ParseIdError;
@@ -96,10 +94,9 @@ impl FromStr for Id {
     }
 }
 
-/// A seeded stream of new identities (splitmix64 over a 128-bit seed).
-///
-/// The daemon seeds it from the operating system's entropy, simulation from its seed. Identities
-/// name objects; they are not secrets, so the stream need not be a cryptographic one.
+/// Generates IDs with splitmix64 from a 128-bit seed. The daemon seeds it from the operating
+/// system, and the simulation from its own seed. IDs are not secrets, so the generator need not be
+/// cryptographic.
 #[derive(Clone)]
 pub struct IdSource {
     high: u64,
@@ -112,7 +109,7 @@ impl IdSource {
         Self { high: (seed >> 64) as u64, low: seed as u64 }
     }
 
-    /// A new identity; never zero.
+    /// Returns a new ID.
     pub fn mint(&mut self) -> Id {
         loop {
             let number =
@@ -123,7 +120,8 @@ impl IdSource {
         }
     }
 
-    /// A number in `0..bound` (`bound` at least 1), for jitter; slightly biased for huge bounds.
+    /// Returns a number in `0..bound`, for jitter. `bound` must be at least 1. Huge bounds are
+    /// slightly biased.
     pub fn below(&mut self, bound: u64) -> u64 {
         splitmix(&mut self.low) % bound.max(1)
     }

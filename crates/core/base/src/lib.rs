@@ -1,9 +1,7 @@
-//! What every crate may use: identities, time, limits and error chains.
+//! Basic types that every crate may use: IDs, timestamps, durations, and helpers for paths, text
+//! and error chains.
 //!
-//! Owns: the 128-bit identity and its text form, store time, durations in whole milliseconds,
-//! paths as texts, and how the files of users are read.
-//! Does not know: the domain, clocks, randomness. An identity or a time is always an argument.
-//! Invariant: the text form of an identity is 25 characters of base 36, as docker's are.
+//! Nothing here reads a clock or a random number generator. Callers pass times and seeds in.
 
 pub mod chain;
 pub mod id;

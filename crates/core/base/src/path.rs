@@ -1,8 +1,6 @@
-//! Paths as texts.
-//!
-//! Owns: joining and shortening them. Does not know: files or links.
+//! Joins and normalizes paths as strings, without touching the file system or following symlinks.
 
-/// `path` as seen from the absolute `dir`. An absolute one stays as it is written.
+/// Resolves `path` against the absolute `dir`. An absolute `path` is returned unchanged.
 #[must_use]
 pub fn join(dir: &str, path: &str) -> String {
     if path.starts_with('/') { path.to_owned() } else { clean(&format!("{dir}/{path}")) }
@@ -13,7 +11,7 @@ pub fn parent(path: &str) -> String {
     join(path, "..")
 }
 
-/// The shortest path of the same meaning.
+/// Returns the shortest equivalent path.
 #[must_use]
 pub fn clean(path: &str) -> String {
     let (mut parts, is_absolute) = (Vec::new(), path.starts_with('/'));

@@ -1,14 +1,11 @@
-//! Files as people save them.
-//!
-//! Owns: telling their encoding by the mark at their beginning, as Windows' editors write it.
-//! Does not know: what stands in them.
+//! Decodes text files by their byte order mark, so that files saved by Windows editors can be read.
 
-/// Neither UTF-8 nor UTF-16.
+/// The file is neither UTF-8 nor UTF-16.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("is not text: save it as UTF-8")]
 pub struct NotText;
 
-/// The text of a file, without the mark.
+/// Decodes a text file and strips its byte order mark.
 ///
 /// # Errors
 /// When it is something else.

@@ -1,8 +1,6 @@
-//! Store time and durations, in whole milliseconds.
+//! Timestamps and durations, in whole milliseconds.
 //!
-//! Owns: [`Timestamp`] (wall time since the Unix epoch) and [`Millis`] (a length of time).
-//! Does not know: what time it is. Whoever needs a time is given one.
-//! Invariant: arithmetic saturates, so that no input can make it panic or wrap.
+//! Arithmetic saturates, so no input can make it panic or wrap.
 
 use std::borrow::Cow;
 use std::fmt::{self, Debug, Display, Formatter};
@@ -11,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A length of time in milliseconds.
+/// A duration in milliseconds.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Millis(pub u64);
 
@@ -47,8 +45,8 @@ impl Debug for Millis {
     }
 }
 
-/// A length of time that a user wrote, in nanoseconds: it is shown as it was written, and followed
-/// to the millisecond.
+/// A duration that a user specified. It is stored and displayed to the nanosecond, but applied to
+/// the millisecond.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Nanos(pub u64);
 
@@ -56,19 +54,19 @@ impl Nanos {
     pub const ZERO: Self = Self(0);
     const PER_MILLI: u64 = 1_000_000;
 
-    /// Rounded up: a short time is not the same as none.
+    /// Rounds up, so that a short duration does not become zero.
     #[must_use]
     pub const fn as_millis(self) -> Millis {
         Millis(self.0.div_ceil(Self::PER_MILLI))
     }
 
-    /// Whole milliseconds and the rest, as it is stored.
+    /// Splits into whole milliseconds and remaining nanoseconds, which is the stored form.
     #[must_use]
     pub const fn split(self) -> (u64, u32) {
         (self.0 / Self::PER_MILLI, (self.0 % Self::PER_MILLI) as u32)
     }
 
-    /// Joins the whole milliseconds and the rest that [`Self::split`] returned.
+    /// The inverse of [`Self::split`].
     #[must_use]
     pub const fn joined(millis: u64, rest: u32) -> Self {
         Self(millis.saturating_mul(Self::PER_MILLI).saturating_add(rest as u64))
@@ -148,7 +146,7 @@ impl Sub<Millis> for Timestamp {
     }
 }
 
-/// RFC 3339 with all nine digits of the nanoseconds, in UTC: such texts sort as their times do.
+/// Formats as RFC 3339 in UTC with all nine fractional digits, so that the strings sort by time.
 #[must_use]
 pub fn rfc3339_ns(ns: u64) -> String {
     let (y, mo, d, h, mi, s, _) = Timestamp(ns / 1_000_000).civil();

@@ -1,9 +1,7 @@
-//! Roles of nodes, and who of them votes.
+//! Reconciles Raft membership with node roles, one step at a time. Also decides when to raise the
+//! format level and finish a CA rotation.
 //!
-//! Owns: the next step from the members that Raft has to those that the nodes' roles want, and the
-//! guards that keep a quorum.
-//! Does not know: Raft itself; it is told who is a member and who answers.
-//! Invariant: no step is taken after which fewer than a majority of the voters answer.
+//! No step is taken that would leave fewer than a majority of voters reachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +9,7 @@ use base::Timestamp;
 use state::{Author, Change, ChangeSet, Member, Snapshot};
 use types::{ConditionCode, ErrorCode, Fault, Node, NodeId, NodeRole, limits};
 
-/// One step; after it, look again.
+/// One membership change. Decide again after it.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
     AddLearner {
@@ -25,14 +23,14 @@ pub enum Step {
     Remove {
         raft_id: u64,
     },
-    /// The leader itself is to go: somebody else must lead first.
+    /// The leader itself must leave, so another manager has to take over first.
     TransferLeadership {
         to: u64,
     },
     Write(ChangeSet),
 }
 
-/// The next step, or `None` when all is as wanted or nothing can be done safely now.
+/// Returns the next step, or `None` if membership is as desired or no step is safe now.
 #[must_use]
 pub fn decide_membership(view: &Snapshot, members: &[Member], leader: u64) -> Option<Step> {
     let find = |raft_id: u64| members.iter().find(|member| member.raft_id == raft_id);
@@ -85,7 +83,7 @@ fn decide_demotion(
     }
 }
 
-/// Members that no node claims: their node was removed.
+/// Removes members whose node has been removed.
 fn decide_strangers(view: &Snapshot, members: &[Member], leader: u64) -> Option<Step> {
     let claimed: BTreeSet<u64> =
         view.nodes().filter_map(|node| node.manager.as_ref().map(|m| m.raft_id)).collect();
@@ -96,7 +94,7 @@ fn decide_strangers(view: &Snapshot, members: &[Member], leader: u64) -> Option<
 fn remove(view: &Snapshot, member: &Member, members: &[Member], leader: u64) -> Option<Step> {
     if member.raft_id == leader {
         let fit = |m: &&Member| m.voter && m.reachable && m.caught_up && m.raft_id != leader;
-        // One that may not stand would hand leadership on at once.
+        // A member that may not campaign would hand over leadership again at once.
         let heir = members.iter().filter(fit).min_by_key(|m| !may_stand(view, m.raft_id))?;
         return Some(Step::TransferLeadership { to: heir.raft_id });
     }
@@ -104,7 +102,8 @@ fn remove(view: &Snapshot, member: &Member, members: &[Member], leader: u64) -> 
         .then_some(Step::Remove { raft_id: member.raft_id })
 }
 
-/// `true` if the member may stand for election: its clock must not be off from the managers'.
+/// `true` if the member may start an election, which requires that its clock agrees with the
+/// managers'.
 #[must_use]
 pub fn may_stand(view: &Snapshot, raft_id: u64) -> bool {
     let is_member = |node: &&std::sync::Arc<Node>| {
@@ -125,8 +124,8 @@ fn write(change: Change) -> Step {
     Step::Write(ChangeSet::one(Author::Cluster, change))
 }
 
-/// The level of the format to raise the cluster to: every member must read it. `levels` says it of
-/// the nodes that are heard.
+/// Returns the format level to raise the cluster to, which every member must support. `levels`
+/// holds the levels of connected nodes.
 #[must_use]
 pub fn decide_format_level(
     view: &Snapshot,
@@ -144,8 +143,8 @@ pub fn decide_format_level(
     (level > view.format_level()).then(|| write(Change::RaiseFormatLevel(level)))
 }
 
-/// Ends the succession of the authority once no node needs the old one. A node whose certificate
-/// has expired is not waited for: it has to join anew in any case.
+/// Finishes a CA rotation once no node needs the old CA. Nodes with expired certificates are not
+/// waited for, since they must rejoin anyway.
 #[must_use]
 pub fn decide_succession(view: &Snapshot, now: Timestamp) -> Option<Step> {
     let cluster = view.cluster().filter(|cluster| cluster.succession.is_some())?;
@@ -328,7 +327,7 @@ mod tests {
             (&[("a", "both", 2_000), ("b", "both", 2_000)][..], true, done.clone()),
             (&[("a", "both", 2_000), ("b", "old", 2_000)], true, None),
             (&[("a", "both", 2_000), ("b", "", 2_000)], true, None),
-            // It has to join anew, whoever signs.
+            // It has to rejoin, whichever CA signs.
             (&[("a", "both", 2_000), ("b", "old", 999)], true, done),
             (&[("a", "both", 2_000)], false, None),
         ] {

@@ -1,23 +1,21 @@
-//! The builds of a project.
+//! Orders a project's builds and collects their secrets.
 //!
-//! Owns: their order, their secrets, and the fields that no build can honour.
-//! Does not know: Dockerfiles. Invariant: such a field is refused only when its service is built.
+//! An unsupported `build` field is only rejected when its service is built.
 
 use std::collections::BTreeMap;
 
 use crate::{Error, Node, Project, ReadFile, translate};
 
 impl Project {
-    /// Also one that a profile leaves out, as base images often are.
+    /// Also finds services that a profile disables, as base images often are.
     #[must_use]
     pub fn any_service(&self, name: &str) -> &Node {
         self.root["services"].get(name).unwrap_or(&self.disabled[name])
     }
 
-    /// These services and those that are their contexts. A round needs only earlier rounds.
-    ///
-    /// # Errors
-    /// A field is not supported, a context names no service with `build`, or they form a cycle.
+    /// Groups these services and those they use as contexts into batches. Each batch depends only
+    /// on earlier ones. Fails on an unsupported field, a context that names no service with
+    /// `build`, or a cycle.
     pub fn build_rounds<'a>(&'a self, mut names: Vec<&'a str>) -> Result<Vec<Vec<&'a str>>, Error> {
         let mut waiting = BTreeMap::<&str, Vec<&str>>::new();
         while let Some(name) = names.pop() {

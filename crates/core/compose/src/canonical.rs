@@ -1,14 +1,14 @@
-//! From the values of one file to their long, typed forms.
+//! Checks one file's tree against the field table, and converts its values to their long, typed
+//! forms.
 //!
-//! Owns: checking a tree against the table of fields. Does not know: other files.
-//! Invariant: afterwards each value has the type of its form, and each path is absolute.
+//! Afterwards every value has the type of its form, and every path is absolute.
 
 use crate::error::suggestion;
 use crate::fields::{Field, Form};
 use crate::node::{Budget, Tag};
 use crate::{Error, Node, Value, merge, path};
 
-/// Folders that relative paths and `~` mean.
+/// The directories that relative paths and `~` are resolved against.
 #[derive(Clone, Copy)]
 pub(crate) struct Folders<'a> {
     pub(crate) dir: &'a str,

@@ -1,7 +1,5 @@
-//! Checks of a whole project, after all merges.
-//!
-//! Owns: required fields, references between its parts, and fields that contradict each other.
-//! Does not know: limits of containers or services.
+//! Validates a merged project: required fields, references between its parts, and conflicting
+//! fields.
 
 use std::collections::BTreeMap;
 

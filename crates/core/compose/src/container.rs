@@ -1,8 +1,7 @@
-//! From a service to docker's request for one of its containers.
+//! Translates a Compose service into Docker's request for one of its containers.
 //!
-//! Owns: the fields that the table calls translated, and Compose's labels.
-//! Does not know: which containers exist; the caller puts their ids in for `service:` references.
-//! Invariant: labels are those of `docker compose`, which decides by them what to replace.
+//! The labels match those of `docker compose`, which uses them to decide what to replace. The
+//! caller substitutes container IDs for `service:` references.
 
 use serde_json::{Value as Json, json};
 
@@ -48,10 +47,7 @@ pub struct InlineFile {
     pub mode: u32,
 }
 
-/// The body of `POST /containers/create`.
-///
-/// # Errors
-/// A value means nothing to a container.
+/// Builds the body of `POST /containers/create`. Fails on a value that containers don't support.
 pub fn request(
     project: &Project,
     service: &Node,
@@ -98,7 +94,7 @@ pub fn request(
     Ok(body)
 }
 
-/// The label by which a changed service is noticed. Compose leaves modes of `volumes_from` out.
+/// The label that detects a changed service. Like Compose, it ignores the modes of `volumes_from`.
 #[must_use]
 pub fn config_hash(service: &Node) -> String {
     let mut service = service.clone();

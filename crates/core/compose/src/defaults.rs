@@ -1,13 +1,12 @@
-//! Values that a project has without saying them.
+//! Fills in a project's defaults: the default network, resource names and implied dependencies.
 //!
-//! Owns: the default network, names of resources, and implied dependencies. Does not know: files.
-//! Invariant: defaults come after all merges, so that none overrides a file.
+//! This runs after all merges, so a default never overrides a file.
 
 use crate::fields::RESOURCES;
 use crate::node::Budget;
 use crate::{Environment, Error, Node, Value, short};
 
-/// The defaults that depend on the folder and the variables of the service's own project.
+/// Fills in the defaults that depend on the directory and variables of the service's own project.
 pub(crate) fn fill_from_scope(
     service: &mut Node,
     dir: &str,
@@ -78,7 +77,7 @@ fn fill_service(service: &mut Node, built_image: &str) {
     service.entry("depends_on").children_mut().for_each(|one| one.fill("required", true));
 }
 
-/// A service needs those whose names, namespaces or volumes it uses.
+/// A service depends on those whose names, namespaces or volumes it uses.
 fn add_dependencies(service: &mut Node) {
     let mut implied = Vec::new();
     let mut add = |at: &Node, text: &str, restart: bool| {

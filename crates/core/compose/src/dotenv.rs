@@ -1,7 +1,6 @@
-//! Files of variables: `.env`, `env_file` and `label_file`.
+//! Parses `.env`, `env_file` and `label_file` files, with quotes, escapes, comments and `export`.
 //!
-//! Owns: their grammar: quotes, escapes, comments, `export`. Does not know: which files count.
-//! Invariant: in a value, a variable of the caller wins over one of the file.
+//! When a value refers to a variable, the caller's environment wins over the file's.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +32,7 @@ pub fn parse(
     Ok(())
 }
 
-/// The same of `format: raw`, which takes values as they stand.
+/// Like [`parse`], for `format: raw`, which takes values literally.
 pub(crate) fn parse_raw(text: &str, outer: Lookup<'_>, variables: &mut Environment) {
     for line in text.lines().map(str::trim_start).filter(|line| !line.starts_with('#')) {
         variables.extend(match line.split_once('=') {

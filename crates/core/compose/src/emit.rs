@@ -1,6 +1,4 @@
-//! The resolved model as a Compose file.
-//!
-//! Owns: writing YAML. Does not know: reading it. Invariant: the text resolves to the same model.
+//! Writes a resolved project back as YAML that resolves to the same model.
 
 use std::fmt::Write as _;
 
@@ -49,7 +47,7 @@ fn write_value<'a>(text: &mut String, value: &'a Json, path: &mut Vec<&'a str>) 
     }
 }
 
-/// In quotes, unless every reader takes it for a text without them.
+/// Quotes the text unless every YAML parser would read it as a string anyway.
 fn scalar(word: &str) -> String {
     let special = ["null", "true", "false", "y", "n", "yes", "no", "on", "off"];
     let is_plain = word.starts_with(|first: char| first.is_ascii_alphabetic() || first == '/')

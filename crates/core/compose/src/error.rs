@@ -1,6 +1,4 @@
-//! Errors with their place in a file.
-//!
-//! Owns: their text, and the search for the nearest right word. Does not know: any field.
+//! Compose errors with their position in a file, and "did you mean" suggestions.
 
 use std::fmt::{self, Display, Formatter};
 use std::sync::Arc;
@@ -51,5 +49,5 @@ pub(crate) fn suggestion<'a>(word: &str, known: impl Iterator<Item = &'a str>) -
     nearest.map(|(_, other)| format!("; did you mean `{other}`?")).unwrap_or_default()
 }
 
-/// The distance of two words takes the product of their lengths.
+/// Edit distance takes time proportional to the product of both lengths.
 const WORD_CHARS_MAX: usize = 64;

@@ -1,7 +1,8 @@
-//! The table of fields: form, merge rule, and the effect on a container and on a service.
+//! The schema of Compose fields: each field's form, merge rule, and effect on a container and on a
+//! service.
 //!
-//! Owns: the columns; the rows are in `table`. Does not know: any file.
-//! Invariant: a field that has no row is refused. A new field is one row.
+//! The rows are in `table`. A field without a row is rejected, and supporting a new field means
+//! adding a row.
 
 mod table;
 
@@ -28,7 +29,7 @@ pub struct Field {
 pub enum Form {
     Text,
     Word(&'static [&'static str]),
-    /// On the host; relative to the project's folder.
+    /// A path on the host, relative to the project's directory.
     Path,
     /// A path on the host, or a URL.
     Context,
@@ -41,7 +42,7 @@ pub enum Form {
     Duration,
     Mode,
     List(&'static Form),
-    /// With keys of the user's.
+    /// A map with user-defined keys.
     Map(&'static Form),
     Object(&'static [Field]),
     /// An object, or the value of this one of its fields alone.
@@ -53,7 +54,7 @@ pub enum Form {
     Many(fn(&mut Node, &mut Budget) -> Result<(), Error>, &'static Form),
 }
 
-/// The way a later file changes a value.
+/// How a later file changes a value.
 #[derive(Clone, Copy)]
 pub(crate) enum Merge {
     /// Maps are merged, lists appended, scalars replaced.
@@ -67,7 +68,7 @@ pub(crate) enum Merge {
     Join(fn(&Node) -> String),
 }
 
-/// The way a field stands in the resolved model.
+/// When a field appears in the resolved model.
 #[derive(Clone, Copy)]
 pub(crate) enum Output {
     IfSet,
@@ -81,16 +82,16 @@ pub(crate) enum Output {
     As(&'static str),
 }
 
-/// The result of a field for a container, or for a service of a stack.
+/// What a field does for a container, or for a service of a stack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// The value goes as it is to this path of docker's JSON.
+    /// The value goes as it is to this path of Docker's JSON.
     Copied(&'static str),
     /// Code translates it, or a command obeys it.
     Translated,
     /// It has nothing to act on here, as `deploy.placement` on one host: one file serves both.
     Unused,
-    /// With the reason, and the way around it.
+    /// Carries the reason and a workaround.
     Refused(&'static str),
 }
 

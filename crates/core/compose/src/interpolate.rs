@@ -1,7 +1,6 @@
-//! Variables in values: `$A`, `${A:-default}`, `${A:?message}`, `${A:+other}`.
+//! Expands variables in values: `$A`, `${A:-default}`, `${A:?message}` and `${A:+other}`.
 //!
-//! Owns: their grammar. Does not know: where values come from.
-//! Invariant: a variable's value is never searched for further variables.
+//! A variable's value is never expanded again.
 
 use std::collections::BTreeSet;
 

@@ -1,9 +1,8 @@
-//! Compose files: text in, project out.
+//! Loads Compose files into a [`Project`], and translates it into containers or services.
 //!
-//! Owns: the Compose specification, and its translation to containers and services.
-//! Does not know: the file system, the environment, a daemon. The caller gives the first two.
-//! Invariant: the resolved model and its hashes equal those of `docker compose` 5.5, so that both
-//! tools manage one project. Every value knows its place in a file.
+//! The caller provides the files and the environment, so this crate does no I/O. The resolved model
+//! and its hashes equal those of `docker compose` 5.5, so both tools can manage the same project.
+//! Every value remembers its position in a file, for error messages.
 
 mod build;
 mod canonical;

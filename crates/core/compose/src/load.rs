@@ -1,8 +1,5 @@
-//! From files to a project.
-//!
-//! Owns: the order of the steps, the project's name, `include` and `extends`.
-//! Does not know: the file system; the caller reads.
-//! Invariant: the same files and variables give the same project.
+//! Loads a project: reads its files through the caller, resolves `include` and `extends`, merges
+//! them and picks the project name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,17 +16,17 @@ use crate::{
 /// Reads the file at an absolute path; `None` if there is none.
 pub type ReadFile<'a> = &'a dyn Fn(&str) -> Result<Option<Vec<u8>>, String>;
 
-/// All paths are absolute.
+/// What to load. All paths are absolute.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     /// Later ones override earlier ones.
     pub files: Vec<String>,
-    /// The project's folder; empty: that of the first file.
+    /// The project's directory. If empty, that of the first file.
     pub dir: String,
-    /// Empty: from `COMPOSE_PROJECT_NAME`, the files or the folder.
+    /// If empty, it comes from `COMPOSE_PROJECT_NAME`, the files or the directory.
     pub name: String,
     pub environment: Environment,
-    /// Empty: `.env` of the project's folder, if it is there.
+    /// If empty, `.env` in the project's directory is used if it exists.
     pub env_files: Vec<String>,
     /// Empty: those of `COMPOSE_PROFILES`. `*` is all of them.
     pub profiles: Vec<String>,
@@ -107,7 +104,7 @@ impl Project {
     }
 }
 
-/// The folder and the variables with which a file is read.
+/// The directory and variables that a file is read with.
 #[derive(Clone, Copy)]
 struct Scope<'a> {
     dir: &'a str,
@@ -302,7 +299,7 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// One service of a file; faults of its other services do not matter.
+    /// Loads one service from a file. Errors in its other services are ignored.
     fn service_of(&mut self, file: &str, at: &Node, scope: Scope<'_>) -> Result<Node, Error> {
         let name = at.text();
         let all = self.documents(file, &at.place)?.iter().map(|document| &document["services"]);

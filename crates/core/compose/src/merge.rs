@@ -1,7 +1,7 @@
-//! One tree over another: several files, `extends` and `include`.
+//! Merges one tree over another, for multiple files, `extends` and `include`, including `!reset`
+//! and `!override`.
 //!
-//! Owns: the merge rules, `!reset` and `!override`. Does not know: files.
-//! Invariant: an item that replaces another takes its position, which is part of the hash.
+//! An item that replaces another takes its position, because the order affects the hash.
 
 use std::collections::BTreeMap;
 
@@ -63,7 +63,7 @@ pub(crate) fn remove_repeats(node: &mut Node, rule: Merge) {
     }
 }
 
-/// Removes the tags, and the values that `!reset` took away.
+/// Removes the tags, and the values that `!reset` cleared.
 pub(crate) fn settle(node: &mut Node) {
     node.tag = None;
     if let Value::Map(map) = &mut node.value {
@@ -81,7 +81,7 @@ pub(crate) fn by_name(item: &Node) -> String {
     item.text().split('=').next().unwrap_or_default().to_owned()
 }
 
-/// A secret or config without a target has one by its name.
+/// A secret or config without a target gets one from its name.
 pub(crate) fn by_target(item: &Node, folder: &str) -> String {
     item["target"].scalar().unwrap_or_else(|| format!("{folder}/{}", item["source"].text()))
 }

@@ -1,7 +1,6 @@
-//! A value of a Compose file, with its place.
+//! The tree of values in a Compose file, each with its position.
 //!
-//! Owns: the tree and reading it. Does not know: YAML, fields.
-//! Invariant: reading never fails: a field that is not there reads as empty, zero or `false`.
+//! Reading never fails: a missing field reads as empty, zero or `false`.
 
 use std::collections::BTreeMap;
 use std::ops::Index;
@@ -11,7 +10,7 @@ use crate::{Error, Location};
 #[derive(Clone, Debug, Default)]
 pub struct Node {
     pub value: Value,
-    /// Of a map's value: the place of its key.
+    /// For a map's value, the position of its key.
     pub place: Location,
     pub(crate) tag: Option<Tag>,
 }
@@ -119,7 +118,7 @@ impl Node {
         self.place.error(message)
     }
 
-    /// Another value at the same place.
+    /// Returns another value with the same position.
     #[must_use]
     pub fn with(&self, value: impl Into<Value>) -> Self {
         Self { value: value.into(), place: self.place.clone(), tag: None }
@@ -140,7 +139,7 @@ impl Node {
         found.unwrap_or_default()
     }
 
-    /// Sets a default.
+    /// Sets a key unless it is present.
     pub(crate) fn fill(&mut self, key: &str, value: impl Into<Value>) {
         if !self[key].is_given() {
             self.set(key, value);
@@ -182,7 +181,7 @@ impl Node {
         }
     }
 
-    /// An estimate of its bytes in memory.
+    /// Estimates its size in memory, in bytes.
     pub(crate) fn weight(&self) -> usize {
         let entries = self.entries().map(|(key, node)| key.len() + node.weight());
         let below: usize = self.items().iter().map(Self::weight).chain(entries).sum();
@@ -195,8 +194,8 @@ impl Node {
     }
 }
 
-/// Memory that one project may still take. Aliases, variables, `extends` and `include` all copy,
-/// so a short file could otherwise grow without end.
+/// The memory that a project may still use. Aliases, variables, `extends` and `include` all copy,
+/// so a short file could otherwise expand without limit.
 #[derive(Clone)]
 pub struct Budget(usize);
 

@@ -1,7 +1,6 @@
-//! A resolved project.
+//! A resolved Compose project, with service selection and start order.
 //!
-//! Owns: which services count, and their order. Does not know: files.
-//! Invariant: each reference of an enabled service leads somewhere, and dependencies have no cycle.
+//! Every reference of an enabled service resolves, and dependencies have no cycles.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,7 +22,7 @@ pub struct Project {
     pub warnings: Vec<String>,
 }
 
-/// The kind of objects that a project becomes.
+/// What a project is deployed as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Target {
     Containers,
@@ -51,7 +50,7 @@ impl Project {
         image.unwrap_or_else(|| format!("{}-{name}", self.name))
     }
 
-    /// `None`: the files do not say.
+    /// `None` if the files don't specify a number.
     #[must_use]
     pub fn replicas(&self, name: &str) -> Option<u64> {
         let service = &self.root["services"][name];
@@ -163,7 +162,7 @@ impl Project {
         Ok(order)
     }
 
-    /// Each field that the target cannot honour, with its place and the way around it.
+    /// Lists the fields that the target doesn't support, each with its position and a workaround.
     #[must_use]
     pub fn refusals(&self, target: Target) -> Vec<Error> {
         let mut all = Vec::new();

@@ -1,7 +1,7 @@
-//! The model as JSON, and its hashes.
+//! Renders the model as JSON like `docker compose config`, and hashes it.
 //!
-//! Owns: the notation of `docker compose config`. Does not know: any field but by the table.
-//! Invariant: order, omitted values and escapes are Go's: the hash is that of these bytes.
+//! Key order, omitted values and escapes match Go's encoder, because the hash covers these exact
+//! bytes.
 
 use serde_json::{Map, Value as Json, json};
 use sha2::{Digest, Sha256};

@@ -1,7 +1,5 @@
-//! Short forms, such as `8080:80`, written out.
-//!
-//! Owns: their grammars. Does not know: which field has which.
-//! Invariant: a value that is in its long form already is left as it is.
+//! Expands Compose's short syntax, such as `8080:80`, into the long syntax. Values in the long
+//! syntax are left alone.
 
 use std::net::IpAddr;
 
@@ -16,7 +14,7 @@ fn list_of(node: &Node, words: impl IntoIterator<Item = String>) -> Value {
     Value::List(words.into_iter().map(|word| node.with(word)).collect())
 }
 
-/// A line becomes its words.
+/// Splits a command line into words.
 pub(crate) fn command(node: &mut Node) -> Outcome {
     if let Value::Text(line) = &node.value {
         node.value = list_of(node, split_words(line).map_err(|why| node.error(why))?);
@@ -76,7 +74,7 @@ pub(crate) fn health_test(node: &mut Node) -> Outcome {
     Ok(())
 }
 
-/// One value stands for a list of it.
+/// Wraps a single value in a list.
 pub(crate) fn one_or_more(node: &mut Node) -> Outcome {
     if node.scalar().is_some() {
         node.value = Value::List(vec![node.with(node.value.clone())]);
@@ -213,7 +211,7 @@ pub(crate) fn volume(node: &mut Node) -> Outcome {
             "private" | "rprivate" | "shared" | "rshared" | "slave" | "rslave" => {
                 node.entry("bind").set("propagation", option);
             }
-            // Compose passes over the rest, such as `cached` of desktop systems.
+            // Compose ignores other options, such as Docker Desktop's `cached`.
             _ => {}
         }
     }

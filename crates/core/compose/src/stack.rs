@@ -1,7 +1,6 @@
-//! From a project to the services, networks, secrets and configs of a stack.
+//! Translates a project into the services, networks, secrets and configs of a stack.
 //!
-//! Owns: the fields that the table calls translated. Does not know: the cluster's ids.
-//! Invariant: names and labels are those of `docker stack deploy`, so both manage one stack.
+//! Names and labels match those of `docker stack deploy`, so both tools can manage the same stack.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -16,11 +15,9 @@ pub const NAMESPACE: &str = "com.docker.stack.namespace";
 /// The image as the file names it, before its digest is looked up.
 pub const IMAGE: &str = "com.docker.stack.image";
 
-/// The body of `POST /services/create`. Networks, secrets and configs stand there by name, the
-/// last two with an id that the caller replaces.
-///
-/// # Errors
-/// A value means nothing to a service.
+/// Builds the body of `POST /services/create`. Networks, secrets and configs are referred to by
+/// name; the last two also get a placeholder ID that the caller replaces. Fails on a value that
+/// services don't support.
 pub fn service(project: &Project, name: &str, read: ReadFile<'_>) -> Result<Json, Error> {
     let service = project.service(name)?;
     let (deploy, mode) = (&service["deploy"], mode(project, name)?);
@@ -98,7 +95,7 @@ fn container(project: &Project, service: &Node, read: ReadFile<'_>) -> Result<Js
 
 fn mounts(project: &Project, service: &Node) -> Result<Json, Error> {
     let mut all = translate::mounts(project, service, Target::Stack)?;
-    // Each node makes a volume for itself, so its definition travels with the mount.
+    // Each node creates the volume locally, so its definition goes with the mount.
     for (body, mount) in all.iter_mut().zip(service["volumes"].items()) {
         let volume = &project.root["volumes"][mount["source"].text()];
         if body["Type"] == "volume" && volume.is_given() && !volume["external"].is_set() {

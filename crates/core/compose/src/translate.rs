@@ -1,6 +1,4 @@
-//! Translations that containers and services share.
-//!
-//! Owns: the fields that docker writes the same way for both. Does not know: labels, names.
+//! Translates the Compose fields that are the same for containers and services.
 
 use serde_json::{Value as Json, json};
 
@@ -61,7 +59,7 @@ pub fn variables(environment: &Node) -> Vec<String> {
     environment.entries().map(entry).collect()
 }
 
-/// A limit that stands in the service itself, or at `path` below `deploy.resources`.
+/// Reads a limit from the service itself, or from `path` under `deploy.resources`.
 pub(crate) fn either<'a>(service: &'a Node, key: &str, path: &str) -> &'a Node {
     let deployed = path.split('.').fold(&service["deploy"]["resources"], |node, key| &node[key]);
     if deployed.is_given() { deployed } else { &service[key] }
@@ -71,7 +69,7 @@ pub(crate) fn nano_cpus(cpus: &Node) -> i64 {
     (cpus.float() * 1e9).round() as i64
 }
 
-/// The `ulimits` of a service or a build, in docker's JSON.
+/// The `ulimits` of a service or a build, in Docker's JSON.
 #[must_use]
 pub fn ulimits(service: &Node) -> Json {
     let one = |(name, limit): (&str, &Node)| {
@@ -81,7 +79,7 @@ pub fn ulimits(service: &Node) -> Json {
     service["ulimits"].entries().map(one).collect()
 }
 
-/// The policy in the words of `--restart`, empty if none is given, and the number of attempts.
+/// The policy in `--restart` syntax, empty if there is none, and the number of attempts.
 pub(crate) fn restart(service: &Node) -> Result<(&str, i64), Error> {
     let policy = &service["deploy"]["restart_policy"];
     let at = if policy["condition"].is_set() { &policy["condition"] } else { &service["restart"] };

@@ -1,7 +1,7 @@
-//! From YAML to a tree.
+//! Parses YAML into a tree, with anchors, merge keys and tags. Plain scalars are typed as Go's
+//! parser types them.
 //!
-//! Owns: anchors, merge keys, tags, and the types of plain scalars as Go's parser sees them.
-//! Does not know: fields. Invariant: depth and size have a bound, whatever aliases do.
+//! Depth and size are bounded, however aliases are used.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use granit_parser::{Event, Parser, ScalarStyle};
 use crate::node::{Budget, Tag};
 use crate::{Error, Location, Node, Value};
 
-/// A list or map whose end has not come yet. A map's keys and values take turns in `items`.
+/// A list or map that is still being parsed. A map's keys and values alternate in `items`.
 struct Open {
     node: Node,
     anchor: usize,

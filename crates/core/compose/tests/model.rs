@@ -1,9 +1,10 @@
-//! The resolved model against answers of `docker compose config` 5.5.1.
+//! Compares the resolved model with the output of `docker compose config` 5.5.1.
 //!
-//! With `COMPOSE_BIN=PROGRAM` that program is asked too, and `SHOAL_RECORD=1` stores its answers.
-//! `COMPOSE_FILES=FOLDER` names public files, by an absolute path: `awesome-compose`, `compose-go`
-//! and `compose-spec.json`. Beside a file `F` lies the answer for `-p project` as
-//! `F.resolved.json`, with its folder written `/project`, or the refusal as `F.refused.txt`.
+//! With `COMPOSE_BIN=PROGRAM` that program is run too, and `SHOAL_RECORD=1` stores its output.
+//!
+//! `COMPOSE_FILES=DIR` gives the absolute path of public files: `awesome-compose`, `compose-go` and
+//! `compose-spec.json`. Next to each file `F` is its output for `-p project` as `F.resolved.json`,
+//! with its directory written as `/project`, or its error as `F.refused.txt`.
 
 // The core reads no files, but its tests do.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)]

@@ -1,7 +1,7 @@
-//! The difference between what a node was told and what it should know.
+//! Computes the assignment changes to send to a node, from what its session has already been sent.
 //!
-//! Owns: the memory of one session. Invariant: after `update`, the session knows exactly the tasks
-//! of the snapshot that name the node, with their desired states.
+//! After `update`, the session knows exactly the node's tasks in the snapshot, with their desired
+//! states.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,12 +12,12 @@ use types::{Connection, NodeId, ServiceId, Task, TaskId, TaskState};
 #[derive(Debug, Default)]
 pub struct SentAssignments {
     tasks: BTreeMap<TaskId, TaskState>,
-    /// Of tasks that somebody connected to further networks: few.
+    /// The extra networks of the few tasks that were connected to some.
     connected: BTreeMap<TaskId, Vec<Connection>>,
     revisions: BTreeSet<(ServiceId, u64)>,
 }
 
-/// Changes of assignments that a session must be sent now.
+/// The assignment changes that a session must be sent now.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Difference {
     /// Revisions that the session does not know yet; before the tasks that refer to them.
@@ -34,8 +34,8 @@ impl Difference {
 }
 
 impl SentAssignments {
-    /// Computes the difference and counts it as told. `holds` says of a task that the node was told
-    /// to run whether its stop is held back; then the node is not told of it yet.
+    /// Computes the changes and records them as sent. If `holds` returns `true` for a running task,
+    /// its stop is being delayed for connection draining and is not sent yet.
     pub fn update(
         &mut self,
         view: &Snapshot,
@@ -77,7 +77,8 @@ impl SentAssignments {
         difference
     }
 
-    /// Takes in what the task is connected to; whether the node was told otherwise.
+    /// Records the task's extra networks. Returns `true` if they differ from what the node was
+    /// sent.
     fn connects(&mut self, task: &Task) -> bool {
         let now = task.network.as_deref().map_or(&[][..], |given| &given.connected);
         if self.connected.get(&task.id).map_or(&[][..], Vec::as_slice) == now {

@@ -1,9 +1,8 @@
-//! Which nodes have a clock that differs from the managers'.
+//! Detects nodes whose clocks differ from the managers'.
 //!
-//! Owns: the last reading of each node's clock, in leader memory, and the judgement of it.
-//! Does not know: how a clock is read; a reading comes with the bound of its error.
-//! Invariant: the managers' common clock is the median of theirs, so that a leader whose clock is
-//! the odd one is found too; of two managers that differ, it is the leader's.
+//! The reference is the median of the managers' clocks, so a leader with a wrong clock is detected
+//! too. If there are only two managers and they differ, the leader's clock wins. Readings live in
+//! the leader's memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,14 +10,15 @@ use base::{Millis, Timestamp};
 use types::limits::CLOCK_TOLERANCE;
 use types::{Condition, ConditionCode, NodeId};
 
-/// A clock that was off is right again only when it is by that much, in milliseconds.
+/// A skewed clock must come this far inside the tolerance to count as correct again.
 const MARGIN_MS: u64 = 1_000;
-/// A text stays while the clock is within so many seconds of what it says.
+/// The message is kept while the skew stays within this many seconds of the figure in it.
 const TEXT_SLACK_SECS: u64 = 2;
 /// Readings beyond it are of no use for arithmetic: three hundred years.
 const READING_MAX_MS: i64 = 10_000_000_000_000;
 
-/// How far a node's clock is ahead of the leader's, and how wrong that may be, in milliseconds.
+/// How far a node's clock is ahead of the leader's, and the error of that measurement, in
+/// milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reading {
     ahead_ms: i64,
@@ -35,17 +35,17 @@ impl Reading {
 /// Judgement of a node's clock by its last reading.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Not read yet, or so roughly that it says nothing: what was known stays.
+    /// There is no reading yet, or it is too imprecise. The previous verdict stays.
     Unknown,
     Right,
     Off(Condition),
 }
 
-/// Readings of all nodes.
+/// The last clock reading of every node.
 #[derive(Debug, Default)]
 pub struct Clocks {
     readings: BTreeMap<NodeId, Reading>,
-    /// Seconds ahead that were told of a node.
+    /// The skew, in seconds, that was last reported for each node.
     told: BTreeMap<NodeId, i64>,
 }
 
@@ -54,8 +54,8 @@ impl Clocks {
         self.readings.insert(node, reading);
     }
 
-    /// The leader's time of something that `node` dates by its own clock, of which it has heard by
-    /// `now`. A node whose clock was not read yet is believed, but nothing is in the future.
+    /// Converts a time on `node`'s clock to the leader's, capped at `now`. A node without a reading
+    /// is assumed to be in sync.
     #[must_use]
     pub fn date(&self, node: NodeId, at: Timestamp, now: Timestamp) -> Timestamp {
         let reading = self.readings.get(&node);
@@ -68,14 +68,14 @@ impl Clocks {
         at.min(now)
     }
 
-    /// The node is gone, or no longer heard of.
+    /// Call this when a node is removed or unreachable.
     pub fn forget(&mut self, node: NodeId) {
         self.readings.remove(&node);
         self.told.remove(&node);
     }
 
-    /// Judges a node's clock by those of `managers`: all that are connected, once each was read. A
-    /// few of them may be the odd ones.
+    /// Compares a node's clock with those of the connected `managers`, once all of them have been
+    /// read. A minority of the managers may be wrong.
     pub fn judge(&mut self, node: NodeId, managers: &BTreeSet<NodeId>) -> Verdict {
         let Some(reading) = self.readings.get(&node).copied() else { return Verdict::Unknown };
         let Some(common) = self.common(managers) else { return Verdict::Unknown };
@@ -93,7 +93,8 @@ impl Clocks {
         Verdict::Unknown
     }
 
-    /// The median of the managers' clocks; of two in the middle, the one nearer to the leader's.
+    /// The median of the managers' clocks. Of two middle values, it picks the one closer to the
+    /// leader's.
     fn common(&self, managers: &BTreeSet<NodeId>) -> Option<Reading> {
         let known = managers.iter().map(|node| self.readings.get(node).copied());
         let mut known = known.collect::<Option<Vec<Reading>>>()?;

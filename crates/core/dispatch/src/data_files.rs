@@ -1,21 +1,19 @@
-//! Secrets, configs and logins to registries that a node is given.
+//! Decides which secrets, configs and registry credentials to send to a node.
 //!
-//! Owns: which it needs, and the memory of what a session was sent.
-//! Does not know: their content, or how it travels.
-//! Invariant: a node is sent what a task that it may still run refers to, and nothing else.
+//! A node only receives those that are used by tasks it may still run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use state::Snapshot;
 use types::{DataId, NodeId, ServiceId, TaskState};
 
-/// Secrets, configs and registry logins that one session was sent, each with the index of its last
-/// change.
+/// The secrets, configs and registry credentials that a session has been sent, each with its
+/// version.
 #[derive(Debug, Default)]
 pub struct SentDataFiles(BTreeMap<DataId, u64>);
 
-/// Secrets, configs and registry logins that a session must be sent now, and those that it should
-/// forget.
+/// The secrets, configs and registry credentials that a session must be sent now, and those it must
+/// delete.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct DataFileChanges {
     pub given: Vec<DataId>,
@@ -35,7 +33,7 @@ impl SentDataFiles {
     }
 }
 
-/// A service's login to a registry goes by the service's own identity, and changes with its spec.
+/// A service's registry credentials use the service's ID, and change with its spec.
 fn version(view: &Snapshot, id: DataId) -> Option<u64> {
     let login = || Some(view.service(ServiceId(id.0))?.meta.spec_version);
     view.data(id).map(|data| data.meta.version).or_else(login)

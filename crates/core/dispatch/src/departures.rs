@@ -1,26 +1,24 @@
-//! Stops that are held back until nobody sends to the task any more.
+//! Connection draining: delays stopping a task until no node routes new connections to it.
 //!
-//! Owns: which tasks leave, since when, and up to which index their nodes' peers must have come.
-//! Does not know: which nodes those are or how far each is; it is told.
-//! Invariant: a stop is held back at most `DEPARTURE_WAIT_MAX`, and once let go stays so.
+//! A stop is delayed for at most `DRAIN_HOLD_MAX`. Once released, it is never delayed again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::Millis;
 use types::{NetworkId, TaskId, limits::DEPARTURE_WAIT_MAX};
 
-/// Tasks on their way out of the balancers and names.
+/// Tasks that are being removed from load balancers and DNS.
 #[derive(Debug, Default)]
 pub struct Departures {
     held: BTreeMap<TaskId, HeldStop>,
-    /// In the order in which their waits end.
+    /// Ordered by deadline.
     deadlines: BTreeSet<(Millis, TaskId)>,
     gone: BTreeSet<TaskId>,
 }
 
 #[derive(Debug)]
 struct HeldStop {
-    /// The state in which it no longer serves has this index.
+    /// The Raft index at which the task stopped serving.
     index: u64,
     until: Millis,
     networks: Vec<NetworkId>,
@@ -35,7 +33,7 @@ pub struct ReleasedStop {
 }
 
 impl Departures {
-    /// `true` if a task's stop is held back; the first call starts the wait.
+    /// `true` while a task's stop must be delayed. The first call starts the wait.
     pub fn holds(&mut self, task: TaskId, networks: &[NetworkId], index: u64, now: Millis) -> bool {
         if networks.is_empty() || self.gone.contains(&task) {
             return false;
@@ -48,8 +46,8 @@ impl Departures {
         true
     }
 
-    /// Lets go those that nobody sends to any more, by the lowest index that the nodes of a
-    /// network have come to, and those whose time is over.
+    /// Releases the stops that have timed out, and those that every node has caught up with.
+    /// `passed` returns the lowest index that a network's nodes have applied.
     pub fn let_go(
         &mut self,
         now: Millis,
@@ -70,7 +68,7 @@ impl Departures {
         gone
     }
 
-    /// A task that is over needs no memory.
+    /// Call this when the task has exited.
     pub fn forget(&mut self, task: TaskId) {
         self.gone.remove(&task);
         if let Some(held) = self.held.remove(&task) {

@@ -1,8 +1,8 @@
-//! What nodes say that keeps a service from being reached: ports that others hold, bad paths.
+//! Explains why a service can't be reached everywhere: a host process has its port, or a path
+//! between nodes is broken.
 //!
-//! Owns: which services that concerns, and the words.
-//! Does not know: how a port is reserved, how a path is looked at.
-//! Invariant: derived from what is known now, never stored: a reason is gone with its cause.
+//! These reasons are derived from current node reports and never stored, so they disappear with
+//! their cause.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,10 +20,10 @@ use crate::paths::{concerns, members, trouble_words};
 /// A port of a node.
 type NodePort<'a> = (&'a Arc<Node>, &'a PortBinding);
 
-/// Everything of the kind that is known of a cluster.
+/// The port conflicts and broken paths that are known in the cluster.
 pub struct Hindrances<'a> {
     view: &'a Snapshot,
-    /// Ports that programs of hosts hold, and where.
+    /// Ports that host processes have bound, and on which nodes.
     taken: BTreeMap<(PortProtocol, u16), Vec<NodePort<'a>>>,
     /// Bad paths that each node reports.
     bad: BTreeMap<NodeId, Vec<BadPath>>,
@@ -45,7 +45,7 @@ impl<'a> Hindrances<'a> {
         Self { view, taken, bad }
     }
 
-    /// Why a service is not reached everywhere, beside what stands on it.
+    /// The reasons to show in addition to those stored on the service.
     #[must_use]
     pub fn reasons(&self, service: &Service) -> Vec<Reason> {
         self.ports(service).into_iter().chain(self.paths(service)).collect()
@@ -72,7 +72,7 @@ impl<'a> Hindrances<'a> {
         (!texts.is_empty()).then(|| reason("port-taken", message, all.len()))
     }
 
-    /// Nodes on which this service's port is somebody else's: for a port of the mesh any node.
+    /// The nodes where a host process has bound this port. For a mesh port, every node counts.
     fn holders(&self, service: &Service, port: &PortSpec) -> Vec<&'a Arc<Node>> {
         let found = self.taken.get(&(port.protocol, port.published));
         let mut nodes: Vec<&Arc<Node>> = Vec::new();
@@ -127,7 +127,7 @@ impl<'a> Hindrances<'a> {
         (!texts.is_empty()).then(|| reason("bad-path", message, count))
     }
 
-    /// The same from both ends.
+    /// Gives the same text from both ends of the path.
     fn path_words(&self, network: &Network, node: NodeId, bad: &BadPath) -> Option<String> {
         let mut names = [node, bad.node].map(|id| Some(self.view.node(id)?.hostname()));
         names.sort_unstable();
@@ -147,7 +147,7 @@ fn reason(code: &str, message: String, count: usize) -> Reason {
     }
 }
 
-/// A link's addresses only its node knows.
+/// Only the node itself knows an interface's addresses.
 fn is_bound_to(port: &PortSpec, binding: &PortBinding) -> bool {
     let wanted = port.host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
     let wanted = wanted.filter(|address| !address.is_unspecified());
@@ -157,7 +157,7 @@ fn is_bound_to(port: &PortSpec, binding: &PortBinding) -> bool {
     }
 }
 
-/// Neither nothing nor an address.
+/// `true` if `host` is neither empty nor an address.
 fn is_link(host: &str) -> bool {
     !host.is_empty() && host.trim_matches(['[', ']']).parse::<IpAddr>().is_err()
 }

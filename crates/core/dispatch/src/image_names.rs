@@ -86,12 +86,10 @@ pub fn decide_withdrawal(view: &Snapshot, node: &Node, key: &ImageKey) -> Option
     is_allowed.then(|| SharedImage { is_current: false, ..(**known).clone() })
 }
 
-/// A node wants to prune its copy of the image `id`. It may if another keeper has a copy, and then
-/// it stops being a keeper. The names stay, except in a cluster of one node where no service uses
-/// the image: there nobody else could keep it.
-///
-/// # Errors
-/// When the node has to keep the image.
+/// Decides whether a node may prune its copy of the image `id`. It may if another image replica has
+/// a copy, and then stops being a replica. The names stay, except in a single-node cluster where no
+/// service uses the image, since no other node could keep it. Fails if the node must keep the
+/// image.
 pub fn decide_prune(
     view: &Snapshot,
     node: &Node,
@@ -186,8 +184,8 @@ fn check_worker_name(view: &Snapshot, worker: NodeId, new: &SharedImage) -> Resu
     Ok(())
 }
 
-/// `true` if the node has this whole name from a registry. A digest that is also in the node's
-/// list by itself is the ID of a built image, not a registry's digest.
+/// `true` if the node pulled this fully qualified name from a registry. A digest that also appears
+/// alone in the node's list is the ID of a built image, not a registry digest.
 fn has_pulled(node: &Node, name: &str) -> bool {
     let Ok(parsed) = ImageName::parse(name) else { return false };
     let prefix = format!("{}@", parsed.repository());

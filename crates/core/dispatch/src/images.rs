@@ -1,8 +1,7 @@
-//! Shared images: the nodes that keep them, and the node that sends one to another.
+//! Chooses the nodes that keep copies of shared images, and the node to fetch an image from.
 //!
-//! Owns: both choices, and the end of records that nothing needs. Does not know: layers or streams.
-//! Invariant: the node that built an image sends it only while no other can, or is about to, or
-//! when the receiver has waited too long. A tag, which no hash backs, comes only from a manager.
+//! The node that built an image only sends it if no other node can or soon will, or if the receiver
+//! has waited too long. A tag can't be verified by a hash, so only a manager may serve one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,9 +13,9 @@ use types::{ImageName, Node, NodeId, NodeRole, SharedImage};
 
 use crate::image_names::is_named_by_service;
 
-/// Transfers of one image that a node serves at a time; the next one gets a new holder instead.
+/// Concurrent transfers of one image from one node. Further receivers wait for a new source.
 const SENDS_MAX: usize = 2;
-/// A node's description names a fetched image long before this.
+/// A fetched image appears in the node's description well within this time.
 const FETCHED_MEMORY: Millis = Millis::from_secs(60);
 /// How long a node waits for each receiver ahead of it before it gets a sender anyway. Without this
 /// limit, one slow receiver would hold up all the others.
@@ -24,7 +23,7 @@ const PATIENCE: Millis = Millis::from_secs(10);
 /// A waiting node repeats its request well within this time.
 const WAITING_MEMORY: Millis = Millis::from_secs(30);
 
-/// Gives each record its keepers, and removes those that neither a name nor a service needs.
+/// Assigns replicas to each record, and removes records that no name or service needs.
 #[must_use]
 pub fn decide_images(view: &Snapshot) -> Vec<Change> {
     let pinned = std::cell::LazyCell::new(|| pinned_digests(view));
@@ -42,7 +41,7 @@ pub fn decide_images(view: &Snapshot) -> Vec<Change> {
         keepers.retain(|id| view.node(*id).is_some_and(|node| !node.is_lost()));
         while keepers.len() < IMAGE_KEEPERS {
             let free = view.nodes().filter(|node| node.is_peer() && !keepers.contains(&node.id));
-            // A node that has pruned the image is asked again only if no other keeper is left.
+            // A node that has pruned the image is only chosen again if no other replica is left.
             let free =
                 free.filter(|node| keepers.is_empty() || !image.pruned_by.contains(&node.id));
             let Some(node) = free.min_by_key(|node| keeper_rank(image, node, kept.get(&node.id)))
@@ -93,8 +92,8 @@ pub(crate) fn describes(node: &Node, image: &str) -> bool {
     node.description.images.binary_search_by(|known| known.as_str().cmp(image)).is_ok()
 }
 
-/// `true` if the node may have the image. One of a registry may have needed a login, and so goes
-/// only to nodes with a task of it.
+/// `true` if the node may fetch the image. A registry image may have needed credentials, so it only
+/// goes to nodes that have a task of it.
 #[must_use]
 pub fn may_fetch(view: &Snapshot, node: NodeId, image: &str) -> bool {
     let tasks = view.tasks_on_node(node).filter(|task| task.is_active());
@@ -113,7 +112,8 @@ pub enum ImageSource {
     None,
 }
 
-/// The leader's memory of transfers. Images are IDs of shared ones, or whole references.
+/// The image transfers that the leader knows about. Images are identified by ID if shared,
+/// otherwise by full reference.
 #[derive(Debug, Default)]
 pub struct Transfers {
     /// Image, sender and receiver.
@@ -156,7 +156,7 @@ impl Transfers {
             _ if waited.0 < PATIENCE.0 * receivers.len() as u64 => ImageSource::Busy,
             _ => {
                 let origin = usable().filter(is_origin).map(load).min();
-                // A keeper may have it without having said so to this leader.
+                // A replica may have the image without having reported it to this leader.
                 let keeps = |node: &&Arc<Node>| {
                     records.iter().any(|shared| shared.keepers.contains(&node.id))
                 };

@@ -1,11 +1,10 @@
-//! What a node should be told, and whether it is alive.
+//! The dispatcher's decisions, without any I/O: what to send to each node, and which nodes are
+//! alive.
 //!
-//! Owns: the difference between what a node was told and what it should know, the deadlines of
-//! heartbeats, whose clock differs, which paths between nodes are bad, how far nodes are with their
-//! keys, what nodes know of their networks, which stops are held back for it, and what becomes of
-//! the tasks of nodes that are gone.
-//! Does not know: streams, sessions, who is connected how.
-//! Invariant: a node is told of every task that names it, until the task is deleted.
+//! This covers task assignments, secrets, the network map, connection draining, clock skew, shared
+//! images, and the tasks of lost nodes. The `manager` crate runs the sessions.
+//!
+//! A node is sent every task that is assigned to it, until the task is deleted.
 
 mod assign;
 mod clocks;

@@ -1,15 +1,14 @@
-//! Which nodes have not been heard of for too long.
+//! Tracks heartbeat deadlines to detect nodes that are down.
 //!
-//! Owns: one deadline per node, in leader memory: heartbeats never go through Raft.
-//! Does not know: clocks; times are monotonic and come in as arguments.
-//! Invariant: a new leader gives every node a full grace before it calls it down.
+//! The deadlines live in the leader's memory, so heartbeats never go through Raft. A new leader
+//! gives every node a full grace period.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::Millis;
 use types::NodeId;
 
-/// Deadlines, in time since an arbitrary start.
+/// The heartbeat deadline of each node, in monotonic time.
 #[derive(Debug, Default)]
 pub struct Liveness {
     deadlines: BTreeMap<NodeId, Millis>,
@@ -17,7 +16,7 @@ pub struct Liveness {
 }
 
 impl Liveness {
-    /// The node was heard of, or is watched from now on: it is down after `grace`.
+    /// Resets the node's deadline to `grace` from now.
     pub fn heard(&mut self, node: NodeId, now: Millis, grace: Millis) {
         let deadline = Millis(now.0.saturating_add(grace.0));
         if let Some(old) = self.deadlines.insert(node, deadline) {
@@ -39,7 +38,8 @@ impl Liveness {
         }
     }
 
-    /// Nodes whose deadline has passed; they are watched no more until heard of again.
+    /// Returns the nodes whose deadline has passed, and stops tracking them until their next
+    /// heartbeat.
     pub fn expire(&mut self, now: Millis) -> Vec<NodeId> {
         let mut down = Vec::new();
         while let Some((deadline, node)) = self.order.first().copied() {

@@ -1,8 +1,6 @@
-//! Tasks that a node no longer has.
+//! Finds tasks that a node accepted but no longer has, for example after its disk was replaced.
 //!
-//! Owns: comparing what the store knows that a node accepted with what the node says it has.
-//! Does not know: how a node loses a task: a disk that was replaced, a record that is damaged.
-//! Invariant: a task that the node has never confirmed is not lost: it may be on its way.
+//! A task that the node never confirmed is not lost, since it may still be on its way.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +10,8 @@ use types::{NodeId, Task, TaskId, TaskState, TaskStatus};
 
 const LOST: &str = "the node no longer has this task: its record of it is gone";
 
-/// Returns the final states to store for tasks that `node` accepted and that are not among `has`,
-/// the complete list of those it has anything of.
+/// Returns the final states for the tasks that `node` accepted but that are missing from `has`, its
+/// full inventory.
 #[must_use]
 pub fn lost_tasks(
     view: &Snapshot,
@@ -29,7 +27,7 @@ pub fn lost_tasks(
         .collect()
 }
 
-/// One that was to stop has stopped; any other has failed.
+/// A task that was meant to stop counts as stopped. Any other has failed.
 fn ended(task: &Task, now: Timestamp) -> TaskStatus {
     let state = match task.desired > TaskState::Running {
         true => TaskState::Shutdown,

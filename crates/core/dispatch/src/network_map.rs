@@ -1,11 +1,10 @@
-//! What each node must know of the networks that it takes part in.
+//! Maintains the network map on the leader, and computes incremental updates for each node.
 //!
-//! Owns: which parts there are, when each last changed, which node takes part in what.
-//! Does not know: sessions, messages; a session brings the memory of what it was told.
-//! Invariant: after `update`, a session knows exactly the parts of its node's networks.
+//! The map is derived from the snapshot and kept current through events. Each network has a journal
+//! of its changes, so the cost of an update depends on what changed, not on the size of the
+//! cluster.
 //!
-//! Leader memory, derived from the snapshot and kept up by events: each network has a journal of
-//! what changed in which order, so that telling a node costs what changed, whatever there is.
+//! After `update`, a session knows exactly the parts of its node's networks.
 
 mod journal;
 mod parts;
@@ -17,7 +16,7 @@ use types::{NetworkId, NetworkMapUpdate, NodeId, OwnPart, ServiceId, TaskId};
 
 use self::journal::Journal;
 
-/// The parts of all networks, and who takes part.
+/// The parts of all networks, and the nodes on each.
 #[derive(Debug, Default)]
 pub struct NetworkMap {
     /// Raft index of the state that it was derived from.
@@ -30,15 +29,15 @@ pub struct NetworkMap {
     services: BTreeMap<ServiceId, BTreeSet<NetworkId>>,
     tasks: BTreeMap<TaskId, Vec<NetworkId>>,
     memberships: BTreeMap<NodeId, BTreeSet<NetworkId>>,
-    /// Of the nodes that have one: endpoints of their tasks are told with it.
+    /// The node numbers, which are sent with the endpoints of their tasks.
     numbers: BTreeMap<NodeId, u32>,
     /// Nodes whose silence counts: their tasks get no new connections while others can.
     suspected: BTreeSet<NodeId>,
-    /// Of the keys that nodes should have: part of what each is told of itself.
+    /// The key generation that nodes should have, which is sent in each node's own part.
     generation: u32,
-    /// Networks that changed since they were last asked for.
+    /// Networks that have changed since the last `take_dirty`.
     touched: BTreeSet<NetworkId>,
-    /// The same of nodes: what they are, or what they take part in.
+    /// Nodes whose own part or memberships have changed.
     touched_nodes: BTreeSet<NodeId>,
 }
 
@@ -47,12 +46,12 @@ pub struct NetworkMap {
 pub struct SentNetworkMap {
     any: bool,
     own: Option<OwnPart>,
-    /// The change up to which each network was told.
+    /// The last change that was sent for each network.
     networks: BTreeMap<NetworkId, u64>,
 }
 
 impl NetworkMap {
-    /// Derives everything anew. What sessions were told before does not count any more.
+    /// Rebuilds the map from scratch, which invalidates what sessions were sent.
     pub fn rebuild(&mut self, view: &Snapshot) {
         let suspected = std::mem::take(&mut self.suspected);
         *self = Self { index: view.index(), sequence: self.sequence, ..Self::default() };
@@ -75,7 +74,7 @@ impl NetworkMap {
         }
     }
 
-    /// Takes in what an event touched.
+    /// Refreshes the parts that an event affects.
     pub fn mark(&mut self, view: &Snapshot, event: &Event) {
         self.index = view.index();
         match event {
@@ -94,7 +93,7 @@ impl NetworkMap {
         !(self.touched.is_empty() && self.touched_nodes.is_empty())
     }
 
-    /// Nodes to which something may have to be told since the last call.
+    /// Returns the nodes that may need an update since the last call.
     pub fn take_touched(&mut self) -> BTreeSet<NodeId> {
         let mut nodes = std::mem::take(&mut self.touched_nodes);
         for network in std::mem::take(&mut self.touched) {
@@ -128,7 +127,7 @@ impl NetworkMap {
         self.index
     }
 
-    /// A node is silent, or is heard again.
+    /// Marks a node as unresponsive, or as responsive again.
     pub fn suspect(&mut self, view: &Snapshot, node: NodeId, suspected: bool) {
         let changed = match suspected {
             true => self.suspected.insert(node),
@@ -219,7 +218,7 @@ impl NetworkMap {
             nodes.into_iter().for_each(|node| self.refresh_node(view, node));
         }
         if is_new {
-            // What refers to it may have been seen before it.
+            // Objects that refer to the network may have been seen before it.
             let users = view.services_on_network(id);
             let services: Vec<ServiceId> = users.map(|service| service.id).collect();
             services.into_iter().for_each(|service| self.refresh_service(view, service));
@@ -266,7 +265,7 @@ impl NetworkMap {
         self.renumber(view, id);
     }
 
-    /// Endpoints lead to the number of their node: with another one, or none, they are told again.
+    /// Endpoints carry their node's number, so they are resent when it changes.
     fn renumber(&mut self, view: &Snapshot, id: NodeId) {
         let number = view.node(id).map_or(0, |node| node.number);
         let before = match number {
@@ -371,7 +370,7 @@ impl NetworkMap {
         }
     }
 
-    /// A node whose last task on a network is gone takes no part in it any more.
+    /// A node leaves a network when its last task there is gone.
     fn leave_if_idle(&mut self, network: NetworkId, node: NodeId) {
         let idle = self.journals.get(&network).is_some_and(|journal| journal.tasks_on(node) == 0);
         if idle && self.ingress != Some(network) {

@@ -1,9 +1,7 @@
-//! Tasks whose node was removed from the cluster, or is down for a day.
+//! Marks tasks as Orphaned when their node has been removed, or has been down for a day.
 //!
-//! Owns: marking them Orphaned. Does not know: replacing them; the orchestrator does.
-//! Invariant: only tasks of nodes that do not report are touched; since when a node is down stands
-//! in the store, so that a new leader counts on.
-//! Ask again: when the node's day is over, or when it or one of its tasks changes.
+//! The time at which a node went down is stored, so a new leader keeps counting from it. The
+//! orchestrator replaces the tasks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,11 +13,11 @@ use types::{NodeId, NodeState, TaskState, TaskStatus};
 
 /// Tasks marked by one plan.
 const TASKS_PER_PLAN_MAX: usize = 5_000;
-/// Swarm's words.
+/// Swarm's message.
 const REMOVED: &str = "Task belonged to a node that has been deleted";
 const DOWN: &str = "Task belonged to a node that has been down for more than 24 hours";
 
-/// The decider of orphaned tasks, by the node they name.
+/// Orphans the tasks of one node at a time.
 #[derive(Debug)]
 pub struct Orphans;
 
@@ -86,7 +84,7 @@ impl Decider for Orphans {
     }
 }
 
-/// Reason why a node cannot report for its tasks, if there is one.
+/// Why a node can't report on its tasks.
 enum Silence {
     None,
     Down(Timestamp),

@@ -1,9 +1,6 @@
-//! What is wrong between the nodes, made of what each of them says.
+//! Diagnoses the paths between nodes by combining the reports from both ends.
 //!
-//! Owns: the words, and what one node's view says of another's.
-//! Does not know: how a path is measured; who asks.
-//! Invariant: every path between two members of a network is judged, also when one of them said
-//! nothing.
+//! Every path between two members of a network gets a verdict, even if one of them did not respond.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,20 +11,20 @@ use types::{
     PathTrouble, TunnelCheck, encryption_port, limits,
 };
 
-/// Result of asking one node to check a network; the error says why there is none.
+/// The result of asking one node to check a network, or why there is none.
 pub type Answer = Result<NetworkCheck, String>;
 
-/// The path from a node to a peer; without a peer, the node's own part.
+/// The verdict on the path from a node to a peer. Without a peer, it is about the node's own setup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PathVerdict {
     pub node: NodeId,
     pub peer: Option<NodeId>,
     pub found: Option<PathCheck>,
-    /// Empty: it is as it should be.
+    /// Empty if the path is healthy.
     pub problem: String,
 }
 
-/// Nodes that take part in a network: the ingress network is everybody's.
+/// The nodes on a network. Every node is on the ingress network.
 #[must_use]
 pub fn members(view: &Snapshot, network: &Network) -> BTreeSet<NodeId> {
     match network.spec.ingress {
@@ -43,8 +40,8 @@ pub fn data_path_address(view: &Snapshot, node: NodeId) -> Option<IpAddr> {
     node.description.data_path.address.or_else(|| node.status.address.parse().ok())
 }
 
-/// Judges all paths of a network. `answers` has every member that was asked; one that is down was
-/// not.
+/// Diagnoses all paths of a network. `answers` has an entry for every member that was asked; nodes
+/// that are down are not asked.
 #[must_use]
 pub fn judge_paths(
     view: &Snapshot,
@@ -125,7 +122,7 @@ impl Judge<'_> {
         found: &PathCheck,
         tunnel: &TunnelCheck,
     ) -> Option<String> {
-        // The size of packets is told with what helps.
+        // The message for a packet size problem includes the fix.
         if found.answered > 0 && found.passes < found.wanted {
             return None;
         }
@@ -179,7 +176,7 @@ impl Judge<'_> {
         })
     }
 
-    /// Nothing came back: the other side may have seen what became of it.
+    /// Explains a path with no replies, using what the other end saw.
     fn silence(&self, node: NodeId, peer: NodeId) -> String {
         for (sender, receiver) in [(node, peer), (peer, node)] {
             let seen = self.strangers_at(receiver);
@@ -209,7 +206,7 @@ impl Judge<'_> {
         }
     }
 
-    /// Packets from hosts that are no nodes, where no silent peer explains them.
+    /// Reports packets from hosts outside the cluster, unless an unreachable peer explains them.
     fn strangers(&self, check: &NetworkCheck) -> Option<String> {
         let seen = joined(&check.strangers);
         let explained = check.paths.iter().any(|path| path.answered == 0);
@@ -228,8 +225,8 @@ fn joined(addresses: &[IpAddr]) -> String {
     addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
 }
 
-/// Describes the bad paths of a node in words; `None` if nothing is wrong. Leave out peers that are
-/// known to be down: they say nothing about paths.
+/// Describes a node's bad paths, or returns `None` if there are none. The caller should leave out
+/// peers that are down, since they say nothing about paths.
 #[must_use]
 pub fn path_condition(view: &Snapshot, bad: &[BadPath]) -> Option<Condition> {
     let texts: BTreeSet<String> = bad.iter().filter_map(|bad| path_words(view, bad)).collect();
@@ -242,7 +239,7 @@ pub fn path_condition(view: &Snapshot, bad: &[BadPath]) -> Option<Condition> {
     (count > 0).then_some(Condition::new(ConditionCode::PeerPath, message))
 }
 
-/// The same words each time, as long as it is the same.
+/// The text stays the same as long as the problem does.
 fn path_words(view: &Snapshot, bad: &BadPath) -> Option<String> {
     let peer = view.node(bad.node)?.hostname().to_owned();
     let network = view.network(bad.network)?.spec.name.clone();
@@ -281,10 +278,10 @@ pub fn is_down(view: &Snapshot, node: NodeId) -> bool {
     view.node(node).is_none_or(|node| node.is_lost())
 }
 
-/// Causes of drops that say that the other side has another key than it said.
+/// Drop causes which show that the peer uses a different key than it reported.
 const WRONG_KEY_DROPS: [&str; 2] = ["wrong-key", "unknown-peer"];
 
-/// Of a hundred: fewer are chance, or a node that was busy.
+/// Lower loss is put down to chance or a busy node.
 const LOSS_PERCENT_MIN: u32 = 3;
 
 /// Paths that a condition names.

@@ -1,32 +1,31 @@
-//! How far nodes are with the keys of encrypted networks that they should have.
+//! Tracks the progress of a WireGuard key rotation.
 //!
-//! Owns: which nodes lag, and the words for it. Does not know: how a node changes its key.
-//! Invariant: a node that the managers do not hear lags behind nothing: nobody waits for it, and it
-//! makes its key when it is back.
+//! Unreachable nodes are not waited for. They generate their key when they return.
 
 use state::Snapshot;
 use types::{Node, NodeId, NodeState};
 
-/// A node that has not the keys that it should have, or still has older ones.
+/// A node that lacks the new key, or still has an old one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyLag {
     pub node: NodeId,
     pub waits_for: &'static str,
 }
 
-/// Where a change of keys stands.
+/// The progress of a key rotation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyProgress {
     pub generation: u32,
     /// Nodes that are ready.
     pub live: usize,
-    /// The others.
+    /// Nodes that are not ready.
     pub away: usize,
-    /// Of those that are ready, in their order; none: the change is over.
+    /// The ready nodes that lag, in order. The rotation is complete when this is empty.
     pub lags: Vec<KeyLag>,
 }
 
-/// Two generations are in use at most: whoever still needs the one before must not lose it.
+/// At most two generations can be in use, so a new rotation must wait for nodes that still need the
+/// previous key.
 #[must_use]
 pub fn key_progress(view: &Snapshot) -> KeyProgress {
     let generation = view.cluster().map_or(1, |cluster| cluster.network_key_generation);

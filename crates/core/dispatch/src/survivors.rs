@@ -1,8 +1,8 @@
-//! Tasks that nodes run, and that the file of a restore does not know.
+//! Decides which tasks to adopt after a restore, when nodes run tasks that the backup doesn't
+//! contain.
 //!
-//! Owns: which of them their service adopts by itself. Does not know: how nodes keep the others.
-//! Invariant: an adoption displaces no task that is known to run, and undoes no change of a user.
-//! A template that the managers don't know is never taken from a node without an administrator.
+//! Adoption never displaces a task that is known to run, and never undoes a user's change. A
+//! template that the managers don't know is only accepted by an administrator.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use base::Timestamp;
 use state::{Author, Change, ChangeSet, Snapshot, Stamp};
 use types::{Labels, Slot, Task, TaskSpec, TaskState, limits};
 
-/// A task as its node has stored it.
+/// A task that the backup doesn't contain, as its node has stored it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Survivor {
     pub task: Task,
@@ -32,10 +32,7 @@ impl Survivor {
         known == *self.spec
     }
 
-    /// Adopts the task in `view`, a working copy.
-    ///
-    /// # Errors
-    /// In words: why it stays unknown.
+    /// Adopts the task in `view`, a working copy, or explains why it stays unknown.
     pub fn try_adoption(&self, view: &mut Snapshot, now: Timestamp) -> Result<(), String> {
         let restored = view.restoration().ok_or("the swarm was not restored")?;
         let service = view.service(self.task.service).ok_or("its service is not in the file")?;

@@ -1,7 +1,7 @@
-//! Build checks: warnings about a Dockerfile that works, but probably not as meant.
+//! Build checks: warnings about a Dockerfile that works but is probably not what was meant,
+//! configured with `# check=`.
 //!
-//! Owns: the rules, and `# check=`. Does not know: when a rule is broken; it is told.
-//! Invariant: a warning is kept once, however often the file is planned.
+//! Each warning is kept once, however often the file is planned.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +42,7 @@ pub struct Warning {
     pub message: String,
 }
 
-/// The warnings of one Dockerfile.
+/// Collects the warnings for one Dockerfile.
 #[derive(Clone, Debug, Default)]
 pub struct Checks {
     config: Config,
@@ -86,8 +86,7 @@ impl Checks {
         self.warnings.iter()
     }
 
-    /// # Errors
-    /// There are warnings, and the file asks for `error=true`.
+    /// Fails if there are warnings and the file sets `error=true`.
     pub fn verdict(&self) -> Result<(), Error> {
         let rules: BTreeSet<String> = self.warnings().map(|warning| warning.rule.name()).collect();
         if !self.config.is_error || rules.is_empty() {

@@ -1,6 +1,4 @@
-//! Errors in a Dockerfile.
-//!
-//! Owns: their place, and the suggestion of a known word. Does not know: how they are shown.
+//! Dockerfile errors with their line numbers, and "did you mean" suggestions.
 
 use std::fmt;
 
@@ -28,7 +26,7 @@ impl Lines {
 }
 
 impl Error {
-    /// Gives it a place unless it has one.
+    /// Sets the lines, unless the error already has them.
     pub(crate) fn at(self, lines: Lines) -> Self {
         Self { lines: self.lines.or(Some(lines)), ..self }
     }
@@ -72,5 +70,5 @@ pub(crate) fn suggestion_steps<'a>(word: &str, known: impl IntoIterator<Item = &
     known.into_iter().map(|other| 1 + length(word) * length(other)).sum()
 }
 
-/// The distance of two words takes the product of their lengths.
+/// Edit distance takes time proportional to the product of both lengths.
 const WORD_BYTES_MAX: usize = 64;

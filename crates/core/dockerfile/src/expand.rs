@@ -1,7 +1,7 @@
-//! Quotes, escapes and variables in the words of an instruction.
+//! Expands quotes, escapes and variables in an instruction's arguments: `$a`, `${a}` and the
+//! modifiers `- + ? # % /`.
 //!
-//! Owns: `$a`, `${a}` and its modifiers `- + ? # % /`. Does not know: instructions.
-//! Invariant: the value of a variable is never read as quotes or variables again.
+//! A variable's value is never expanded again.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;

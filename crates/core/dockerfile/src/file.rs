@@ -1,8 +1,5 @@
-//! A whole Dockerfile, parsed.
-//!
-//! Owns: its stages, and the checks that need nothing but the text.
-//! Does not know: variables, images.
-//! Invariant: it has at least one stage.
+//! Parses a whole Dockerfile into stages, and runs the checks that need only its text. A parsed
+//! file has at least one stage.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -126,7 +123,7 @@ impl Dockerfile {
     }
 }
 
-/// Docker's own frontend is answered by this parser, also by the name of a mirror.
+/// This parser stands in for Docker's own frontend, also when it is named through a mirror.
 fn check_frontend(name: &str) -> Result<(), String> {
     let path = types::ImageName::parse(first_word(name).0).map(|name| format!("/{}", name.path));
     let is_dockers =

@@ -1,7 +1,4 @@
-//! Flags of an instruction, such as `--from=build`.
-//!
-//! Owns: their syntax. Does not know: which instruction takes which.
-//! Invariant: an unknown flag is an error, never dropped.
+//! Parses the flags of an instruction, such as `--from=build`. An unknown flag is an error.
 
 use crate::error::suggestion;
 
@@ -72,7 +69,7 @@ impl Flags {
     }
 }
 
-/// Go's spellings of a truth value.
+/// Parses Go's boolean spellings.
 pub(crate) fn parse_bool(text: &str) -> Option<bool> {
     match text.to_lowercase().as_str() {
         "1" | "t" | "true" => Some(true),

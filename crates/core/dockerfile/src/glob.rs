@@ -1,7 +1,6 @@
-//! Patterns with wildcards, for paths and for the values of variables.
+//! Matches wildcard patterns against paths and variable values.
 //!
-//! Owns: their syntax and matching. Does not know: files.
-//! Invariant: no backtracking: a match takes at most the pattern's length times the text's.
+//! It doesn't backtrack, so a match takes at most the pattern's length times the text's.
 
 use std::iter::Peekable;
 use std::str::Chars;

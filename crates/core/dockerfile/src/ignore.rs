@@ -1,7 +1,6 @@
-//! Ignore files and `--exclude`.
+//! `.dockerignore` files and `--exclude`.
 //!
-//! Owns: lists of patterns with exceptions. Does not know: files.
-//! Invariant: the last pattern that matches a path, or a directory above it, decides.
+//! The last pattern that matches a path, or one of its parent directories, wins.
 
 use base::path::clean;
 

@@ -1,8 +1,7 @@
-//! Syntax of one instruction.
+//! Parses one instruction with its flags and arguments.
 //!
-//! Owns: which flags and arguments each takes. Does not know: variables, stages.
-//! Invariant: everything that is wrong without knowing a variable is refused here, also in a stage
-//! that is never built.
+//! Every error that doesn't depend on a variable is reported here, even in a stage that is never
+//! built.
 
 use crate::error::{Error, suggestion};
 use crate::expand::split_words;
@@ -37,7 +36,7 @@ pub(crate) struct FromArgs {
     pub(crate) alias: Option<(String, String)>,
 }
 
-/// Of COPY and ADD.
+/// The arguments of COPY and ADD.
 #[derive(Clone, Debug)]
 pub(crate) struct CopyArgs {
     /// Without heredocs.

@@ -1,8 +1,8 @@
-//! The Dockerfile language: from a text to the plan of a build.
+//! Parses Dockerfiles and turns them into build plans.
 //!
-//! Owns: syntax, variables, checks, ignore patterns, the image's configuration and history.
-//! Does not know: files, layers, registries, protobuf. It asks for the facts that it needs.
-//! Invariant: results and messages are BuildKit's, as recorded in `tests/builds/dockerfiles`.
+//! This covers syntax, variables, build checks, ignore patterns, and the image's config and
+//! history. It does no I/O: the planner asks the caller for the base images it needs. Results and
+//! messages match BuildKit's, as recorded in `tests/builds/dockerfiles`.
 
 mod budget;
 mod check;

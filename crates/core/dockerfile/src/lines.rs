@@ -1,8 +1,7 @@
-//! Logical lines of a Dockerfile.
+//! Splits a Dockerfile into logical lines, handling parser directives, comments, continuations and
+//! heredocs.
 //!
-//! Owns: parser directives, comments, continuations and heredocs.
-//! Does not know: what an instruction means.
-//! Invariant: a heredoc keeps its bytes, carriage returns included.
+//! Heredocs keep their exact bytes, including carriage returns.
 
 use std::collections::BTreeMap;
 use std::str::SplitInclusive;
@@ -135,7 +134,7 @@ pub(crate) fn split(text: &str, directives: &Directives) -> Result<Vec<Line>, Er
 
 struct Reader<'a> {
     rest: SplitInclusive<'a, char>,
-    /// Of the line that was read last.
+    /// The number of the last line read.
     number: u32,
     escape: char,
 }

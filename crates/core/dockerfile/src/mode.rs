@@ -1,7 +1,4 @@
-//! `--chmod`.
-//!
-//! Owns: octal modes, and the symbolic ones of chmod(1). Does not know: files.
-//! Invariant: a `Mode` that exists can be applied.
+//! Parses and applies `--chmod`, in octal or in the symbolic form of chmod(1).
 
 use serde::Serialize;
 

@@ -1,7 +1,6 @@
-//! `RUN --mount`.
+//! Parses `RUN --mount` options and fills in their defaults.
 //!
-//! Owns: its options and their defaults. Does not know: stages and contexts.
-//! Invariant: `from` never holds a variable, so the graph of stages does not depend on one.
+//! `from` can't contain a variable, so the stage graph never depends on one.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +13,7 @@ use crate::scope::Scope;
 #[derive(Clone, Debug)]
 pub(crate) struct MountSpec(Vec<(String, Option<String>)>);
 
-/// Its options by their first names, with variables replaced.
+/// A mount's options under their canonical names, with variables expanded.
 pub(crate) struct MountOptions(BTreeMap<&'static str, String>);
 
 impl MountSpec {

@@ -1,8 +1,7 @@
-//! The plan of a build: a graph of steps, and the image that the last one becomes.
+//! A build plan: a graph of steps, and the image that the last step becomes.
 //!
-//! Owns: the forms. Does not know: how a step is performed.
-//! Invariant: a step's inputs stand before it. Serialized, its work is its own part of the cache
-//! key: whatever must not count for the cache is skipped.
+//! Each step comes after its inputs. A step's serialized `Work` is part of its cache key, so fields
+//! that must not affect the cache are skipped.
 
 use std::collections::{BTreeMap, BTreeSet};
 

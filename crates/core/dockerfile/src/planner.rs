@@ -1,8 +1,7 @@
-//! From a parsed Dockerfile to a plan.
+//! Turns a parsed Dockerfile into a build plan, resolving the names in FROM and `--from`.
 //!
-//! Owns: the choice of stages, and what the name in a FROM or `--from` means.
-//! Does not know: how an image is found. It names those that it lacks, and is asked again.
-//! Invariant: only stages that the target reaches are planned, each once.
+//! If base images are missing, the planner lists them, and the caller tries again with them. Only
+//! stages that the target depends on are planned, each once.
 
 mod copy;
 mod globals;
@@ -70,15 +69,13 @@ pub struct BaseImage {
 
 #[derive(Clone, Debug)]
 pub enum Decision {
-    /// Images that the facts lack, each with the lines that name it.
+    /// The missing images, each with the lines that name it.
     Need(BTreeMap<ImageRequest, Lines>),
     Plan(Box<Plan>),
 }
 
-/// All calls for one build share one `budget`.
-///
-/// # Errors
-/// The first one in a stage that is planned.
+/// Plans a build. All calls for one build share one `budget`. Fails with the first error in a
+/// planned stage.
 pub fn decide(
     file: &Dockerfile,
     options: &Options,
@@ -156,7 +153,7 @@ struct Planner<'a> {
     sources: BTreeMap<String, StepNumber>,
 }
 
-/// The meaning of a name that is no stage.
+/// What a name that is not a stage refers to.
 struct Origin {
     step: StepNumber,
     /// `None` for plain files.

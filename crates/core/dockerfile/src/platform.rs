@@ -1,6 +1,4 @@
-//! Platforms of images.
-//!
-//! Owns: `os/architecture/variant` and its other spellings. Does not know: this machine.
+//! Parses image platforms: `os/architecture/variant` and their aliases.
 
 use std::fmt;
 

@@ -1,6 +1,4 @@
-//! Addresses of remote sources.
-//!
-//! Owns: telling git repositories from other URLs, and their parts. Does not know: the network.
+//! Parses the URLs of remote sources, and tells Git repositories from plain downloads.
 
 use serde::Serialize;
 

@@ -1,6 +1,4 @@
-//! Answers to `--check` and `--call`, which build nothing.
-//!
-//! Owns: their JSON, as buildx reads it, and their text. Does not know: who asks.
+//! Produces the output of `--check` and `--call`, as text and as the JSON that buildx reads.
 
 use std::collections::BTreeMap;
 
@@ -134,7 +132,7 @@ pub fn outline(source: &Source, file: &Dockerfile, plan: &Plan) -> Report {
     Report { json, text, status: 0 }
 }
 
-/// Nothing without rows.
+/// Empty if there are no rows.
 fn table<const N: usize>(titles: [&str; N], mut rows: Vec<[String; N]>) -> String {
     if rows.is_empty() {
         return String::new();

@@ -1,8 +1,7 @@
-//! The variables and the image configuration at one point of a stage.
+//! Tracks the variables and the image config through a stage, and words each setting for the
+//! history.
 //!
-//! Owns: what each setting does to them, and its words in the history.
-//! Does not know: files and steps.
-//! Invariant: ENV reaches the configuration and the variables, ARG only the variables.
+//! ENV changes both the config and the variables. ARG changes only the variables.
 
 use std::collections::BTreeSet;
 
@@ -89,7 +88,7 @@ impl Scope {
         expanded
     }
 
-    /// Counts text that a stage makes: a short file can name long values very often.
+    /// Counts the text that a stage produces, since a short file can expand long values very often.
     pub(crate) fn charge(&mut self, bytes: usize) -> Result<(), String> {
         self.budget.spend(bytes / BYTES_PER_STEP)?;
         self.expanded_bytes += bytes;

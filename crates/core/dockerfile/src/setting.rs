@@ -1,6 +1,4 @@
-//! Syntax of the instructions that change an image's configuration.
-//!
-//! Owns: their arguments, as written. Does not know: variables.
+//! Parses the instructions that only change an image's config, such as ENV, CMD and HEALTHCHECK.
 
 use base::Millis;
 

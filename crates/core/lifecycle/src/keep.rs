@@ -1,21 +1,20 @@
-//! One standalone container: whether to start, stop or remove it.
+//! Decides whether to start, stop or remove a standalone container, including restart policies and
+//! back-off.
 //!
-//! Owns: restart policies, their back-off, and the record that commands change.
-//! Does not know: containers, files, the cluster.
-//! Invariant: each start is a run with a number, stored before the run begins. An observation
-//! counts only for its own run, so a crash between any two steps starts nothing twice.
+//! Each start is a numbered run, which is stored before it begins. An observation only counts for
+//! its own run, so a crash between any two steps never starts a run twice.
 
 use base::{Millis, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// State that a container is to reach.
+/// The desired state of a standalone container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Goal {
     #[default]
     Stopped,
     Running,
-    /// It runs, and a user has sent it its stop signal: no policy starts it again.
+    /// The container is running and a user has sent its stop signal, so no policy restarts it.
     LastRun,
     Removed,
     RemovedWithVolumes,
@@ -28,7 +27,7 @@ impl Goal {
     }
 }
 
-/// Rule for the end of a run.
+/// What to do when a run ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Policy {
     No,
@@ -47,7 +46,7 @@ pub struct RunRecord {
     pub goal: Goal,
     /// The newest run that was asked for, from 1.
     pub run: u64,
-    /// The newest run whose end stands in `exit`.
+    /// The newest run whose exit is recorded in `exit`.
     pub ended: u64,
     pub exit: RunExit,
     /// Restarts by the policy since the last start by hand.
@@ -79,18 +78,18 @@ pub enum RunObservation {
     Ended(u64, RunExit),
 }
 
-/// Facts of the node that a decision needs.
+/// The state of the node that a decision depends on.
 #[derive(Clone, Copy, Debug)]
 pub struct Surroundings<'a> {
     pub now: Timestamp,
     pub boot: &'a str,
-    /// The machine is about to go down: nothing runs, and goals stay for the next boot.
+    /// The host is shutting down. Nothing runs, and goals are kept for the next boot.
     pub halted: bool,
     /// Time since which the container waits for others that it needs; `None`: they are ready.
     pub blocked_since: Option<Timestamp>,
 }
 
-/// The next thing to do. Ask again after it.
+/// The next action. Decide again after it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeepStep {
     Wait,
@@ -104,7 +103,7 @@ pub enum KeepStep {
 }
 
 impl RunRecord {
-    /// The record after `start` or `restart`. An earlier run that goes on is stopped first.
+    /// The record after `start` or `restart`. A run that is still going is stopped first.
     #[must_use]
     pub fn started(&self) -> Self {
         let run = self.run + 1;
@@ -165,7 +164,7 @@ pub fn decide_keep(
 
 fn decide_start(record: &RunRecord, around: Surroundings<'_>) -> KeepStep {
     let Surroundings { now, halted, blocked_since, .. } = around;
-    // A time in the future is that of a clock which was set back: it holds nothing up.
+    // A future time means that the clock was set back, and must not delay anything.
     let is_within = |from: Timestamp, length: Millis| (from..from + length).contains(&now);
     if halted {
         KeepStep::Wait
@@ -178,7 +177,7 @@ fn decide_start(record: &RunRecord, around: Surroundings<'_>) -> KeepStep {
     }
 }
 
-/// Docker's back-off, and the length of a run after which it begins anew.
+/// Docker's back-off, and how long a run must last to reset it.
 const BACKOFF_MIN: Millis = Millis(100);
 const BACKOFF_MAX: Millis = Millis::from_secs(60);
 const STEADY_RUN: Millis = Millis::from_secs(10);

@@ -1,9 +1,8 @@
-//! One task on one node: what to do next.
+//! Decides the next step for a task on its node, from its desired state and its container's
+//! observed state.
 //!
-//! Owns: the order of a task's steps, and what an observation means for its status.
-//! Does not know: the cluster's state, containers, clocks; it is told what was observed and when.
-//! Invariant: the observed state never goes back, and one call asks for exactly one thing.
-//! Ask again: after every operation, observation or changed assignment.
+//! The agent calls it again after every operation, observation or new assignment. Each call returns
+//! exactly one step, and the reported state never moves backwards.
 
 pub mod directory;
 pub mod keep;
@@ -29,14 +28,14 @@ pub enum Observation {
         code: i32,
         oom: bool,
     },
-    /// It was started and nothing is left that could tell how it ended.
+    /// It was started, but nothing is left to tell how it exited.
     Lost,
 }
 
-/// Ability of a running container to do its work, as its health checks show it.
+/// A running container's health, according to its health checks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Health {
-    /// Nobody looks, or every look says so.
+    /// It has no health check, or the checks pass.
     #[default]
     Good,
     /// No check has succeeded yet, and not enough have failed.
@@ -153,12 +152,12 @@ fn started(observed: &Observation) -> bool {
 fn run(status: &TaskStatus, observed: &Observation, now: Timestamp) -> Step {
     match observed {
         Observation::Absent if status.state == TaskState::Starting => Step::Prepare,
-        // What says that it was started does not outlive the machine's own run.
+        // The record that it was started doesn't survive a reboot.
         Observation::Created if status.state >= TaskState::Running => {
             Step::Report(failed(TaskState::Failed, "the node restarted", None, now))
         }
         Observation::Created => Step::Start,
-        // Docker's words. It is stopped next.
+        // Docker's message. The next step stops it.
         Observation::Running { health: Health::Unhealthy, .. } => {
             let error = "task: non-zero exit (137): dockerexec: unhealthy container";
             Step::Report(failed(TaskState::Failed, error, Some(137), now))
@@ -176,7 +175,7 @@ fn run(status: &TaskStatus, observed: &Observation, now: Timestamp) -> Step {
     }
 }
 
-/// The status of a container that ended by itself.
+/// The status of a container that exited by itself.
 fn ended(code: i32, oom: bool, now: Timestamp) -> TaskStatus {
     if code == 0 && !oom {
         return TaskStatus { exit_code: Some(0), ..at(TaskState::Complete, now, "finished") };
@@ -188,7 +187,8 @@ fn ended(code: i32, oom: bool, now: Timestamp) -> TaskStatus {
     TaskStatus { oom, ..failed(TaskState::Failed, &error, Some(code), now) }
 }
 
-/// The status after an operation failed for good: rejected before the start, failed after.
+/// The status after an operation has failed permanently: Rejected before the start, Failed after
+/// it.
 #[must_use]
 pub fn decide_failure(
     status: &TaskStatus,

@@ -1,12 +1,13 @@
-//! The word of a holder: when it may answer the home, and when it may open its copy.
+//! Prevents two writers on a replicated volume.
 //!
-//! Owns: the time that an answer promises. Does not know: rounds, files, or the managers.
-//! Invariant: after the decision to open no answer is given, so that the home's lease runs out.
+//! Each reply to the primary commits the standby not to take over until the primary's lease has
+//! expired. Once the standby has decided to take over it stops replying, so that the lease runs
+//! out.
 
 use base::Millis;
 use types::volume_policy::WORD;
 
-/// The promise not to open one copy. Times are those of `Clock::monotonic`.
+/// The standby's promise not to promote its copy. Times are from `Clock::monotonic`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Word {
     until: Millis,
@@ -14,13 +15,14 @@ pub struct Word {
 }
 
 impl Word {
-    /// Begins with a full promise: an earlier daemon may have given one a moment ago.
+    /// Starts with a full promise, because the previous daemon may have made one just before it
+    /// exited.
     #[must_use]
     pub fn new(now: Millis) -> Self {
         Self { until: Millis(now.0 + WORD.0), is_closed: false }
     }
 
-    /// Renews the promise before an answer to the home; `false`: no answer may be given.
+    /// Renews the promise before a reply to the primary. Returns `false` if no reply may be sent.
     #[must_use]
     pub fn give(&mut self, now: Millis) -> bool {
         if !self.is_closed {
@@ -29,7 +31,7 @@ impl Word {
         !self.is_closed
     }
 
-    /// Ends the answers, and returns from when on the copy may be opened.
+    /// Stops all replies, and returns the earliest time at which the copy may be promoted.
     #[must_use]
     pub fn close(&mut self) -> Millis {
         self.is_closed = true;

@@ -1,10 +1,7 @@
-//! Tasks that must never run twice.
+//! Works out when a task that must never run twice has certainly stopped on an unreachable node.
 //!
-//! Owns: from when on a task on a silent node has stopped for certain, since the node stops it by
-//! itself when it hears no manager.
-//! Does not know: how the node does that.
-//! Invariant: it counts from when the managers gave the node up, which is after the node last heard
-//! one of them.
+//! The node stops such a task itself once it loses the managers. The wait counts from when the
+//! managers gave up on the node, which is later than the node's last contact with them.
 
 use base::{Millis, Timestamp};
 use types::{Task, TaskState};
@@ -12,12 +9,12 @@ use types::{Task, TaskState};
 use crate::slots::SlotView;
 use crate::turn::Turn;
 
-/// When everything in the slot that nobody hears of any more has stopped.
+/// The time by which every unreachable task in the slot has stopped.
 pub(crate) fn until(turn: &Turn<'_>, slot: &SlotView<'_>) -> Option<Timestamp> {
     slot.tasks.iter().filter_map(|task| end_of(turn, task)).max()
 }
 
-/// `None`: it may run twice, it has ended, or its node will say so.
+/// `None` if the task may run twice, has already exited, or its node can still report.
 pub(crate) fn end_of(turn: &Turn<'_>, task: &Task) -> Option<Timestamp> {
     let (id, status) = (task.node?, &task.status);
     let is_orphan = status.state == TaskState::Orphaned;

@@ -1,9 +1,7 @@
-//! Services whose tasks end.
+//! Orchestrates jobs: which tasks a run still needs, when it is complete, when the next one starts,
+//! and how long finished tasks are kept.
 //!
-//! Owns: which tasks a run of a job still needs, when it is over, when the next one begins, and how
-//! long finished tasks are kept.
-//! Does not know: why a task failed; the restart policy says what follows.
-//! Invariant: the tasks of a run have a revision of their own; those of other runs are history.
+//! Each run has its own revision. Tasks of other revisions are history.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +16,7 @@ use crate::{fence, restart};
 
 pub(crate) type Slots<'a> = BTreeMap<SlotKey, SlotView<'a>>;
 
-/// The template of the run that goes on; a scheduled job may have a newer one for the next.
+/// The template of the current run. A scheduled job may have a newer one for its next run.
 pub(crate) fn revision_of<'a>(
     view: &'a state::Snapshot,
     service: &types::Service,
@@ -43,7 +41,7 @@ pub(crate) fn decide_job(turn: &mut Turn<'_>, slots: &Slots<'_>) {
             turn.desire(task, TaskState::Shutdown);
         }
     }
-    // One at a time does the work of a place, whatever there was before.
+    // Only one task per slot works at a time, whatever was there before.
     for task in slots.values().flat_map(SlotView::surplus) {
         turn.desire(task, TaskState::Shutdown);
     }
@@ -88,7 +86,7 @@ fn has_place(turn: &Turn<'_>, key: SlotKey) -> bool {
     }
 }
 
-/// The next time has come; several that were missed are one.
+/// `true` once the next scheduled time has passed. Several missed runs count as one.
 fn is_due(turn: &mut Turn<'_>, run: &JobRun) -> bool {
     if turn.service.spec.is_stopped() {
         return false;
@@ -104,7 +102,7 @@ fn is_due(turn: &mut Turn<'_>, run: &JobRun) -> bool {
     }
 }
 
-/// Shuts down all tasks of a job; those that are complete stay so.
+/// Shuts down all tasks of a job. Completed ones stay complete.
 fn stop_all(turn: &mut Turn<'_>, slots: &Slots<'_>) {
     for task in slots.values().flat_map(|slot| &slot.tasks) {
         if task.desired <= TaskState::Running && task.status.state != TaskState::Complete {
@@ -113,7 +111,7 @@ fn stop_all(turn: &mut Turn<'_>, slots: &Slots<'_>) {
     }
 }
 
-/// One task after the other for each place, until each has been successful.
+/// Runs tasks in each slot until one has succeeded.
 fn decide_slots(
     turn: &mut Turn<'_>,
     slots: &Slots<'_>,
@@ -161,7 +159,7 @@ fn decide_slots(
     }
 }
 
-/// On a drained node a job may finish its work until the deadline.
+/// On a drained node, a job may keep working until the deadline.
 fn leave_in_time(turn: &mut Turn<'_>, slot: &SlotView<'_>, task: &Task) {
     let due = task.node.and_then(|id| drain_due(turn.view, id));
     match due {
@@ -190,8 +188,8 @@ pub(crate) fn decide_finished(turn: &mut Turn<'_>, slots: &Slots<'_>) {
     }
 }
 
-/// Nothing is decided by it any more. A global job keeps all tasks of its run: it needs to know
-/// where it has been.
+/// `true` if no decision depends on the task any more. A global job keeps all tasks of its run, to
+/// know where it has run.
 fn may_go(turn: &Turn<'_>, task: &Task) -> bool {
     let Some(run) = &turn.service.run else { return false };
     if is_of_earlier_run(turn, task) {

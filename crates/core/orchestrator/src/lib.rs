@@ -1,11 +1,11 @@
-//! Which tasks should exist.
+//! Decides which tasks a service should have: creates, replaces, stops and deletes them for
+//! scaling, restarts, updates, drained and lost nodes, and the history limit. The scheduler places
+//! them.
 //!
-//! Owns: creating, replacing, stopping and deleting the tasks of one service: its mode, restarts,
-//! updates, drained and lost nodes, and history.
-//! Does not know: where tasks go (the scheduler), whether nodes live (dispatch), clocks.
-//! Invariant: a slot never has two tasks that are wanted to run at once, save where the successor
-//! is started first, or replaces one on a lost node.
-//! Ask again: at `Plan::wake_at`, or when the service, one of its tasks or a node of theirs
+//! A slot never has two tasks that should be running, except during a start-first replacement or
+//! while a task on a lost node is being replaced.
+//!
+//! It runs again at `Plan::wake_at`, and when the service, one of its tasks or one of their nodes
 //! changes.
 
 mod away;
@@ -33,7 +33,7 @@ use types::ServiceId;
 
 pub use moves::moves_for;
 
-/// The decider of services' tasks.
+/// The decider for the tasks of each service.
 #[derive(Debug)]
 pub struct Orchestrator;
 
@@ -56,7 +56,7 @@ impl Decider for Orchestrator {
             Event::Service(service) | Event::Task { service, .. } => drop(dirty.insert(*service)),
             Event::Node(node) => {
                 dirty.extend(view.tasks_on_node(*node).map(|task| task.service));
-                // Those that may want a task there.
+                // The services that may want a task on this node.
                 let minds = |s: &&std::sync::Arc<types::Service>| {
                     s.spec.mode.is_global() || s.spec.rebalances()
                 };

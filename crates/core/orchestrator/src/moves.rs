@@ -1,9 +1,6 @@
-//! Tasks that run well, and should run elsewhere.
+//! Moves healthy tasks: off drained nodes, and onto nodes that have joined or returned.
 //!
-//! Owns: leaving drained nodes, and spreading tasks again over nodes that joined or returned.
-//! Does not know: where tasks go; the scheduler takes the least loaded node.
-//! Invariant: both end: a drain by its deadline, rebalancing by the number of moves that it was
-//! given.
+//! Both always finish. A drain has a deadline, and a rebalance has a fixed number of moves.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +12,7 @@ use crate::pace::{Pace, config_of};
 use crate::slots::SlotView;
 use crate::turn::{KeptSlots, Turn};
 
-/// A node that came back a moment ago may be gone in the next.
+/// A node that has just returned may fail again, so wait before moving tasks to it.
 const SETTLED: Millis = Millis::from_secs(30);
 
 pub(crate) fn decide_drains(turn: &mut Turn<'_>, kept: &KeptSlots<'_>) {
@@ -46,13 +43,13 @@ pub(crate) fn decide_drains(turn: &mut Turn<'_>, kept: &KeptSlots<'_>) {
     }
 }
 
-/// When the last task has to be off the node, if it is drained.
+/// When the last task must have left a drained node.
 pub(crate) fn drain_due(view: &Snapshot, node: NodeId) -> Option<Timestamp> {
     let node = view.node(node).filter(|node| node.is_drained() && !node.is_lost())?;
     Some(node.available_since + node.spec.drain_deadline())
 }
 
-/// How many tasks have to move for an even distribution, when somebody asks for one.
+/// The number of tasks that a requested rebalance has to move.
 #[must_use]
 pub fn moves_for(view: &Snapshot, service: &Service) -> u32 {
     let Some(revision) = view.revision(service.id, service.revision) else { return 0 };
@@ -64,13 +61,13 @@ pub fn moves_for(view: &Snapshot, service: &Service) -> u32 {
     moves_needed(counts.into_values())
 }
 
-/// Unless the service wants otherwise, replacements come first; then nothing is lost with many at a
-/// time.
+/// Replacements start first unless the service says otherwise, so many tasks can safely move at
+/// once.
 pub(crate) fn drain_config(turn: &Turn<'_>) -> UpdateConfig {
     let spec = &turn.service.spec;
     let stops_first =
         spec.update.as_ref().is_some_and(|config| config.order == UpdateOrder::StopFirst);
-    // Nobody else can have its address, or do what is done once only, before it has stopped.
+    // A fixed address or a run-once task can't be taken over until the old task has stopped.
     match turn.has_own_addresses() || stops_first || turn.is_fenced() {
         true => UpdateConfig { order: UpdateOrder::StopFirst, ..config_of(spec, None) },
         false => UpdateConfig {
@@ -100,7 +97,7 @@ pub(crate) fn decide_balance(turn: &mut Turn<'_>, kept: &KeptSlots<'_>) {
             break;
         };
         let Some(slot) = crowds.get_mut(&node).and_then(Vec::pop) else { break };
-        // Its volume moves for the balance, and takes the task along.
+        // Rebalancing moves its volume, which takes the task along.
         let follows =
             slot.current().is_some_and(|task| turn.view.volumes_of(task).next().is_some());
         if follows {
@@ -123,7 +120,7 @@ pub(crate) fn decide_balance(turn: &mut Turn<'_>, kept: &KeptSlots<'_>) {
     }
 }
 
-/// A node that could have tasks has come since the last time.
+/// `true` if an eligible node has joined since the last rebalance.
 fn has_joined(turn: &mut Turn<'_>) -> bool {
     let last = turn.service.balance.map_or(turn.service.meta.created, |balance| balance.since);
     let (mut joined, mut settles) = (false, None);
@@ -141,12 +138,12 @@ fn has_joined(turn: &mut Turn<'_>) -> bool {
     joined
 }
 
-/// Tasks of this template may be put there.
+/// `true` if tasks of this revision may be placed on the node.
 pub(crate) fn may_have(revision: &Revision, node: &Node) -> bool {
     node.takes_tasks() && revision.allows(node)
 }
 
-/// The slots on each node that could have some.
+/// The slots on each eligible node.
 fn crowds<'a>(turn: &Turn<'_>, kept: &KeptSlots<'a>) -> BTreeMap<NodeId, Vec<&'a SlotView<'a>>> {
     let nodes = turn.view.nodes().filter(|node| may_have(turn.revision, node));
     let mut crowds: BTreeMap<NodeId, Vec<&SlotView<'_>>> =
@@ -160,7 +157,7 @@ fn crowds<'a>(turn: &Turn<'_>, kept: &KeptSlots<'a>) -> BTreeMap<NodeId, Vec<&'a
     crowds
 }
 
-/// How many tasks have to move until no node has two more than another one.
+/// The number of moves after which no node has two tasks more than another.
 fn moves_needed(counts: impl Iterator<Item = usize>) -> u32 {
     let counts: Vec<usize> = counts.collect();
     let (total, nodes) = (counts.iter().sum::<usize>(), counts.len().max(1));

@@ -1,9 +1,8 @@
-//! How many tasks of a service are replaced at a time, and what comes first.
+//! Limits how many tasks of a service are replaced at a time. Updates, drains and rebalancing share
+//! the limit.
 //!
-//! Owns: the budget that updates, drains and rebalancing share, and the replacement of one slot.
-//! Does not know: why a task is replaced.
-//! Invariant: no more slots are without a running task for it than the service allows at once; with
-//! `start-first` none is.
+//! Replacements never leave more slots without a running task than the service's parallelism
+//! allows. With `start-first` they leave none.
 
 use base::Millis;
 use types::{ServiceSpec, Task, TaskState, UpdateConfig, UpdateOrder, UpdateState};
@@ -11,7 +10,7 @@ use types::{ServiceSpec, Task, TaskState, UpdateConfig, UpdateOrder, UpdateState
 use crate::slots::{STEADY, SlotView};
 use crate::turn::{KeptSlots, Turn};
 
-/// Number of replacements that may still begin now, and their order.
+/// How many replacements may still start now, and in which order.
 pub(crate) struct Pace {
     pub order: UpdateOrder,
     left: usize,
@@ -42,7 +41,7 @@ impl Pace {
         self.left -= 1;
         let first = self.order == UpdateOrder::StartFirst && slot.may_run();
         match first {
-            // What runs is stopped once its successor does: see `restart::decide_surplus`.
+            // The old task is stopped once its replacement runs. See `restart::decide_surplus`.
             true => turn.create(slot.key, TaskState::Running),
             // The replacement is only prepared. `restart::decide_release` starts it once the old
             // task has stopped.
@@ -51,7 +50,7 @@ impl Pace {
     }
 }
 
-/// The settings that count now: those of rollbacks while one goes on.
+/// The rollback settings during a rollback, otherwise the update settings.
 pub(crate) fn config_of(spec: &ServiceSpec, state: Option<UpdateState>) -> UpdateConfig {
     let rolls_back = matches!(state, Some(UpdateState::RollbackStarted));
     let config = if rolls_back { &spec.rollback } else { &spec.update };
@@ -68,9 +67,9 @@ fn has_failed_before(turn: &Turn<'_>, slot: &SlotView<'_>) -> bool {
     made.any(|task| task.status.has_failed() || is_late(task))
 }
 
-/// The slot's task is being replaced, or was a moment ago.
+/// `true` if the slot's task is being replaced, or was within the update delay.
 fn is_under_way(turn: &mut Turn<'_>, slot: &SlotView<'_>, config: &UpdateConfig) -> bool {
-    // A successor that is told to run only now: until it does, its slot is without one.
+    // A replacement that this plan has only just released leaves its slot without a running task.
     let is_told = slot.current().is_some_and(|task| turn.is_told(task.id));
     if is_told || turn.is_created(slot.key) {
         return true;
@@ -84,7 +83,7 @@ fn is_under_way(turn: &mut Turn<'_>, slot: &SlotView<'_>, config: &UpdateConfig)
         // A running replacement keeps its share of the budget until the update delay has passed.
         // With start-first, also until its predecessor may be stopped.
         let rested = current.status.at + config.delay.as_millis().max(steady);
-        // The first task of a slot took nobody's place.
+        // The first task of a slot is not a replacement.
         let is_replacement = turn.is_of_update(current) || slot.tasks.len() > 1;
         if is_replacement && rested > turn.now {
             turn.plan.wake(rested);
@@ -95,7 +94,7 @@ fn is_under_way(turn: &mut Turn<'_>, slot: &SlotView<'_>, config: &UpdateConfig)
     if has_failed_before(turn, slot) {
         return false;
     }
-    // One that finds no place, where there was none before, keeps nothing from being replaced.
+    // An unschedulable task in a slot that never had a node doesn't hold up other replacements.
     let had_place = turn.history_limit == 0
         || slot.tasks.iter().any(|task| task.status.state >= TaskState::Assigned);
     !state.is_terminal() && had_place

@@ -1,8 +1,6 @@
-//! What is deleted: history beyond the limit, and what belongs to nothing any more.
+//! Deletes tasks that exceed the history limit or whose service is gone.
 //!
-//! Owns: the deletion of tasks. Does not know: containers; a task that may still have one is kept
-//! until its node has reported its end.
-//! Invariant: no task is deleted that its node might still run, unless that node is gone.
+//! A task is never deleted while its node might still run it, unless the node is gone.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +11,7 @@ use crate::slots::SlotView;
 use crate::turn::{TASKS_PER_PLAN_MAX, Turn};
 use crate::{fence, job};
 
-/// The service is gone: its tasks are told to go, and are deleted once they did.
+/// Stops the tasks of a removed service, and deletes them once they have stopped.
 pub(crate) fn decide_gone(view: &Snapshot, service: ServiceId) -> Plan {
     let mut plan = Plan::default();
     let (mut stop, mut delete): (Vec<TaskId>, Vec<TaskId>) = (Vec::new(), Vec::new());
@@ -49,7 +47,7 @@ pub(crate) fn decide_history(turn: &mut Turn<'_>, slots: &BTreeMap<SlotKey, Slot
             if !may_delete(turn.view, task) {
                 continue;
             }
-            // Its successor is held back by it.
+            // Keep it, because it is what holds back its replacement.
             if let Some(until) = fence::end_of(turn, task).filter(|until| *until > turn.now) {
                 turn.plan.wake(until);
                 continue;
@@ -61,7 +59,7 @@ pub(crate) fn decide_history(turn: &mut Turn<'_>, slots: &BTreeMap<SlotKey, Slot
             }
         }
         let Ok(limit) = usize::try_from(turn.history_limit) else { continue };
-        // The update that made them is judged by the first of them.
+        // Keep the first one, because the update that created them is judged by it.
         let judged = ended.iter().find(|task| task.status.has_failed() && turn.is_of_update(task));
         let judged = judged.map(|task| task.id);
         ended.retain(|task| Some(task.id) != judged);
@@ -71,7 +69,7 @@ pub(crate) fn decide_history(turn: &mut Turn<'_>, slots: &BTreeMap<SlotKey, Slot
     }
 }
 
-/// Its node does not run it: it has ended, never had a node, or its node is gone.
+/// `true` if the task has exited, never had a node, or its node is gone.
 fn may_delete(view: &Snapshot, task: &Task) -> bool {
     let node_gone = task.node.is_none_or(|node| view.node(node).is_none());
     task.status.state.is_terminal() || node_gone

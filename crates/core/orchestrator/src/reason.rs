@@ -1,7 +1,6 @@
-//! Why a service's tasks do not keep running, in one sentence on the service.
+//! Records on a service why its tasks don't stay running.
 //!
-//! Owns: the orchestrator's reason. Invariant: it is written when its code changes, and otherwise
-//! at most every five seconds.
+//! The reason is written at once when its code changes, and otherwise at most every five seconds.
 
 use base::Millis;
 use state::Author;
@@ -65,7 +64,8 @@ fn paused(turn: &Turn<'_>) -> Option<Reason> {
     })
 }
 
-/// Ended in failure and waiting to restart, restarted a moment ago, or given up.
+/// `true` if the slot's task has failed and waits to restart, has just restarted, or was given up
+/// on.
 fn is_failing(turn: &mut Turn<'_>, slot: &SlotView<'_>) -> bool {
     if exhausted(turn, slot) {
         return true;
@@ -85,7 +85,7 @@ fn is_failing(turn: &mut Turn<'_>, slot: &SlotView<'_>) -> bool {
     settled > turn.now
 }
 
-/// The current task has failed and stays so: the policy restarts it no more.
+/// `true` if the current task has failed and the restart policy allows no more attempts.
 fn exhausted(turn: &Turn<'_>, slot: &SlotView<'_>) -> bool {
     let failed = |task: &std::sync::Arc<types::Task>| {
         matches!(task.status.state, TaskState::Failed | TaskState::Rejected)

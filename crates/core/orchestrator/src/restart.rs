@@ -1,9 +1,7 @@
-//! What happens when a slot's task has ended, or cannot stay where it is.
+//! Handles a slot whose task has exited or can't stay on its node: restart policy, back-off, and
+//! releasing a replacement once its predecessor has stopped.
 //!
-//! Owns: the restart policy, its back-off and tally, moving tasks off lost nodes, and letting a
-//! replacement start when its predecessor has stopped.
-//! Does not know: whether the service is being updated.
-//! Invariant: one ended task makes one replacement, in the atom that marks it as replaced.
+//! A task gets exactly one replacement, created in the same change set that marks it as replaced.
 
 use base::{Millis, Timestamp};
 use types::{RestartCondition, RestartPolicy, SlotKey, Tally, Task, TaskState, limits};
@@ -16,12 +14,12 @@ use crate::{away, fence, volumes};
 
 /// A run this long ends a series of failures.
 const STABLE_RUN: Millis = Millis::from_secs(60);
-/// Restarts in a row at the plain delay, before it doubles with each.
+/// Consecutive restarts at the configured delay, before it starts to double.
 const PLAIN_RESTARTS: u32 = 3;
-/// How long a task that was started first waits for a place beside its predecessor.
+/// How long a start-first replacement waits for room next to its predecessor.
 const PLACE_WAIT: Millis = Millis::from_secs(5);
-/// How long a replacement waits at most for its predecessor to stop, beyond its grace; one that
-/// must never run twice waits without an end.
+/// How long a replacement waits for its predecessor to stop, beyond the stop grace period. Tasks
+/// that must never run twice wait indefinitely.
 const STOP_WAIT_MAX: Millis = Millis::from_secs(60);
 
 pub(crate) fn decide_slot(turn: &mut Turn<'_>, slot: &SlotView<'_>) {
@@ -80,8 +78,8 @@ fn decide_surplus(turn: &mut Turn<'_>, slot: &SlotView<'_>, current: &Task) {
     }
 }
 
-/// The current task finds no place because its predecessor has it: a port of the node, or its share
-/// of a node.
+/// `true` if the current task can't be placed because its predecessor holds a host port or
+/// resources that it needs.
 fn blocks(turn: &mut Turn<'_>, slot: &SlotView<'_>, current: &Task) -> bool {
     let (revision, state) = (turn.revision, current.status.state);
     let has_fixed = revision.host_ports.iter().any(|port| port.published != 0);
@@ -99,7 +97,7 @@ fn blocks(turn: &mut Turn<'_>, slot: &SlotView<'_>, current: &Task) -> bool {
 
 fn decide_ended(turn: &mut Turn<'_>, slot: &SlotView<'_>, ended: &Task) {
     let key = slot.key;
-    // A node that took the task away, or was removed with it, is no failure of the task.
+    // Losing a task with its node doesn't count as a failure of the task.
     if ended.status.state == TaskState::Orphaned {
         if !waits_for_node(turn, key) {
             turn.replace(key, ended, TaskState::Ready);
@@ -116,8 +114,8 @@ fn decide_ended(turn: &mut Turn<'_>, slot: &SlotView<'_>, ended: &Task) {
     if !is_restarted(policy, ended) || is_exhausted(policy, &tally, turn.now) {
         return;
     }
-    // It ended while it was prepared, before its own delay was over: an image that is not there
-    // would be asked for again and again. The next one is prepared when this one would have begun.
+    // It failed while being prepared, before its own delay had passed. Prepare the next one when
+    // this one would have started, or a missing image would be pulled in a tight loop.
     if tally.resume_at > turn.now {
         turn.plan.wake(tally.resume_at);
         return;
@@ -131,7 +129,7 @@ fn decide_ended(turn: &mut Turn<'_>, slot: &SlotView<'_>, ended: &Task) {
     }
 }
 
-/// The slot is a node that is down: nothing can run there before it is back.
+/// `true` for a global slot whose node is down.
 fn waits_for_node(turn: &Turn<'_>, slot: SlotKey) -> bool {
     let SlotKey::Node(id) = slot else { return false };
     turn.view.node(id).is_some_and(|node| node.is_lost())
@@ -155,7 +153,7 @@ fn is_exhausted(policy: &RestartPolicy, tally: &Tally, now: Timestamp) -> bool {
     used >= policy.max_attempts.min(limits::TALLY_TIMES_MAX as u64)
 }
 
-/// The tally after one more restart, which is decided now.
+/// Returns the restart history with one more restart, decided now.
 fn count_restart(policy: &RestartPolicy, mut tally: Tally, ended: &Task, now: Timestamp) -> Tally {
     if now.since(ended.meta.created) >= STABLE_RUN {
         tally.attempts = 0;
@@ -168,8 +166,8 @@ fn count_restart(policy: &RestartPolicy, mut tally: Tally, ended: &Task, now: Ti
     tally
 }
 
-/// A task that leaves its node while it runs ends a series of failures. Else the crashes of a host
-/// would add up, and hold back a restart on the next one for minutes.
+/// Resets the back-off when a running task has to leave its node. Otherwise host crashes would add
+/// up, and delay the restart on the next node by minutes.
 pub(crate) fn reset_backoff(turn: &mut Turn<'_>, slot: SlotKey, leaving: &Task) {
     let tally = turn.view.tally(turn.service.id, slot).filter(|tally| tally.attempts > 0);
     if let Some(tally) = tally.filter(|_| leaving.status.state == TaskState::Running) {
@@ -213,7 +211,7 @@ fn decide_release(turn: &mut Turn<'_>, slot: &SlotView<'_>, current: &Task) {
     turn.desire(current, TaskState::Running);
 }
 
-/// A task on a lost node will not report that it stopped; nothing waits for it.
+/// A task on a lost node won't report that it stopped, so nothing waits for it.
 fn still_runs(turn: &Turn<'_>, task: &Task) -> bool {
     let node = turn.view.node_of(task);
     node.is_some_and(|node| !node.is_lost())

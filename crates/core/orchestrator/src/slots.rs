@@ -1,7 +1,5 @@
-//! The slots of one service, as they stand.
-//!
-//! Owns: grouping tasks by slot and sorting each slot's tasks into what they are.
-//! Invariant: in a slot, tasks are ordered by creation, the newest last.
+//! Groups a service's tasks by slot, and classifies the tasks within each slot. They are ordered by
+//! creation, newest last.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +8,7 @@ use base::{Millis, Timestamp};
 use state::Snapshot;
 use types::{ServiceId, SlotKey, Task, TaskState};
 
-/// For so long a task runs before its predecessor is stopped, where that goes on until then.
+/// How long a start-first replacement must run before its predecessor is stopped.
 pub(crate) const STEADY: Millis = Millis::from_secs(1);
 
 /// The tasks of one slot.
@@ -20,7 +18,7 @@ pub(crate) struct SlotView<'a> {
 }
 
 impl<'a> SlotView<'a> {
-    /// The newest task that is not being stopped: what the slot is about.
+    /// The newest task that is not being stopped.
     pub(crate) fn current(&self) -> Option<&'a Arc<Task>> {
         self.tasks.iter().rev().find(|task| task.desired <= TaskState::Running).copied()
     }
@@ -35,14 +33,14 @@ impl<'a> SlotView<'a> {
             .filter(move |t| t.desired <= TaskState::Running && Some(t.id) != current)
     }
 
-    /// The task that does the work until the current one runs, where that was started first; or
-    /// may do it, as far as anybody has heard.
+    /// The older task that keeps serving until the current one runs: after a start-first
+    /// replacement, or possibly on an unreachable node.
     pub(crate) fn serving(&self, now: Timestamp) -> Option<&'a Arc<Task>> {
         if self.current().is_none_or(|task| steady_from(task).is_some_and(|from| from <= now)) {
             return None;
         }
         let running = self.surplus().find(|task| task.status.state == TaskState::Running);
-        // The oldest has had the most time to come to it.
+        // The oldest has had the most time to start.
         running.or_else(|| self.surplus().filter(|task| may_run(task)).last())
     }
 
@@ -65,13 +63,12 @@ impl<'a> SlotView<'a> {
     }
 }
 
-/// When a task has run for long enough to do the work of another one: many that are wrong end at
-/// once.
+/// When a task has run long enough to take over from another. Broken tasks often exit immediately.
 pub(crate) fn steady_from(task: &Task) -> Option<Timestamp> {
     (task.status.state == TaskState::Running).then(|| task.status.at + STEADY)
 }
 
-/// Its node has it, and may be ahead of its reports.
+/// `true` if the node has the task, since it may be further along than its last report.
 fn may_run(task: &Task) -> bool {
     task.desired == TaskState::Running
         && (TaskState::Assigned..=TaskState::Running).contains(&task.status.state)

@@ -1,4 +1,4 @@
-//! Decisions as text: a fixture in, the plan out.
+//! Orchestrator tests, written as a text fixture and the expected plan.
 
 mod away;
 mod contents;

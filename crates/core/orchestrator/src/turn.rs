@@ -1,7 +1,6 @@
-//! One decision about one service, step by step.
+//! Runs the steps of one decision about a service, and collects their changes into one change set.
 //!
-//! Owns: the order of the steps, and gathering what they want into one atom.
-//! Invariant: a plan is bounded; when a bound is met it asks to go on at once.
+//! A plan has a size limit. When it is reached, the plan asks to be continued at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +17,7 @@ use crate::{job, moves, reap, reason, restart, update, wanted};
 /// Tasks that one plan touches at most: one log entry stays small and is applied in milliseconds.
 pub(crate) const TASKS_PER_PLAN_MAX: usize = 5_000;
 
-/// Input that all steps of a decision share, and the changes that they want.
+/// The inputs that all steps share, and the changes they have asked for so far.
 pub(crate) struct Turn<'a> {
     pub view: &'a Snapshot,
     pub now: Timestamp,
@@ -35,7 +34,7 @@ pub(crate) struct Turn<'a> {
     reason: Option<Option<Reason>>,
     balance: Option<Option<Balance>>,
     job_run: Option<JobRun>,
-    /// Nothing else counts beside it: what was decided was decided for another template.
+    /// Replaces all other changes, because they were decided for another spec.
     instead: Option<Change>,
     /// Dependency that must be ready before the service's first task, in words.
     pub waits_for: Option<String>,
@@ -113,25 +112,25 @@ impl Turn<'_> {
         self.create.range((TaskState::New, slot)..).any(|((_, key), ())| *key == slot)
     }
 
-    /// The update or rollback that is under way has made it.
+    /// `true` if the current update or rollback created the task.
     pub(crate) fn is_of_update(&self, task: &Task) -> bool {
         let update = self.service.update.as_ref().filter(|update| update.state.is_under_way());
         task.revision == self.revision.number
             && update.is_some_and(|update| task.meta.created >= update.started)
     }
 
-    /// Its tasks must never run twice.
+    /// `true` if the service's tasks must never run twice.
     pub(crate) fn is_fenced(&self) -> bool {
         self.revision.spec.container.isolation_stop().is_some()
     }
 
-    /// Nobody else can have the address of its task before that has stopped.
+    /// `true` if a replacement can't get its address until the old task has stopped.
     pub(crate) fn has_own_addresses(&self) -> bool {
         self.service.spec.task.networks.iter().any(|network| !network.addresses.is_empty())
     }
 
     pub(crate) fn create(&mut self, slot: SlotKey, desired: TaskState) -> bool {
-        // There may be an older one in the slot: `restart` lets it begin.
+        // There may be an older task in the slot, so `restart` decides when this one starts.
         let desired = if self.is_fenced() { TaskState::Ready } else { desired };
         let spent = self.spend();
         if spent {

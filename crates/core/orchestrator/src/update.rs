@@ -1,11 +1,8 @@
-//! Replacing tasks whose template is no longer the service's.
+//! Rolling updates and rollbacks: picks the next slots to replace, detects failures, and maintains
+//! the update status.
 //!
-//! Owns: which slot is replaced next, what counts as a failure of the update, and what follows from
-//! it: the service's update status.
-//! Does not know: how a task is replaced.
-//! Invariant: everything is read off the tasks and the status that stand in the store, so that a
-//! new leader goes on where the old one stopped.
-//! Ask again: when a task of the service changes, and at the times that it names.
+//! All progress is read from the stored tasks and status, so a new leader continues where the old
+//! one stopped.
 
 use base::Timestamp;
 use types::{
@@ -24,7 +21,7 @@ pub(crate) fn decide_update(turn: &mut Turn<'_>, kept: &KeptSlots<'_>) {
     if known.as_ref().is_some_and(|status| status.state.is_paused()) {
         return;
     }
-    // A node that takes no tasks keeps the one that it has, and nothing waits for it.
+    // A node that accepts no tasks keeps the one it has, and the update doesn't wait for it.
     let takes = |key: SlotKey| match key {
         SlotKey::Node(id) => turn.view.node(id).is_some_and(|node| node.takes_tasks()),
         SlotKey::Replica(_) => true,
@@ -67,7 +64,7 @@ fn replace_some(
     config: &UpdateConfig,
 ) {
     let mut pace = Pace::of(turn, kept, config);
-    // What does not run goes first: nothing is lost with it.
+    // Replace tasks that aren't running first, since that costs no capacity.
     dirty.sort_by_key(|slot| slot.is_running());
     let (left, mut begun) = (dirty.len(), false);
     for slot in dirty {
@@ -82,7 +79,7 @@ fn replace_some(
     }
 }
 
-/// All slots have what is wanted: the update is over when that has run for a while.
+/// Completes the update once all slots are up to date and have run for the monitor period.
 fn decide_end(
     turn: &mut Turn<'_>,
     kept: &KeptSlots<'_>,
@@ -110,7 +107,7 @@ fn decide_end(
     }
     let (state, message) = match status.state {
         UpdateState::RollbackStarted => {
-            // Docker's words, and why nobody got what was asked for.
+            // Docker's message, followed by the reason for the rollback.
             let cause = status.message.starts_with(ROLLED_BACK).then(|| status.message.clone());
             let message = cause.map_or(String::new(), |cause| format!("; {cause}"));
             (UpdateState::RollbackCompleted, format!("rollback completed{message}"))
@@ -124,14 +121,14 @@ fn decide_end(
 
 const ROLLED_BACK: &str = "update rolled back";
 
-/// Failure that counts against an update: a task that ended too soon or does not come to run.
+/// A new task that exited too soon or failed to start in time.
 struct Failure {
     text: String,
-    /// Docker's words are kept for what docker knows.
+    /// Other failures keep Docker's message.
     is_late: bool,
 }
 
-/// One for each slot whose new task has ended too soon, or does not come to run.
+/// Returns one failure for each slot whose new task exited too soon or failed to start in time.
 fn find_failures(
     turn: &mut Turn<'_>,
     kept: &KeptSlots<'_>,
@@ -169,7 +166,7 @@ fn find_failures(
     found
 }
 
-/// Why a task does not come to run, as far as anybody has said so.
+/// Explains why a task has not started, as far as that is known.
 fn late(turn: &Turn<'_>, slot: &SlotView<'_>, task: &Task) -> String {
     let slot = format!("{}.{}", turn.service.spec.name, slot_text(turn, slot));
     let waits_for = turn.service.reasons.iter().find(|reason| reason.decider != "orchestrator");
@@ -215,17 +212,18 @@ fn fail(turn: &mut Turn<'_>, mut status: UpdateStatus, config: &UpdateConfig, fa
     turn.set_update(Some(status));
 }
 
-/// The slot's task runs another template than the service's, in a way that matters.
+/// `true` if the slot's task differs from the service's template in a way that matters.
 fn is_dirty(turn: &Turn<'_>, slot: &SlotView<'_>) -> bool {
     slot.current().is_some_and(|task| !serves(turn, task))
 }
 
-/// An older task of the slot runs, and is what is wanted again: only its successor has to go.
+/// `true` if an older task still runs and matches the spec again, so only its replacement has to
+/// stop.
 pub(crate) fn is_done_by_older(turn: &Turn<'_>, slot: &SlotView<'_>) -> bool {
     slot.serving(turn.now).is_some_and(|task| away::does_work(turn, task))
 }
 
-/// A task is as the service wants it now.
+/// `true` if the task matches the service's current spec.
 pub(crate) fn serves(turn: &Turn<'_>, task: &Task) -> bool {
     if task.revision == turn.revision.number {
         return true;
@@ -235,7 +233,8 @@ pub(crate) fn serves(turn: &Turn<'_>, task: &Task) -> bool {
     old.is_some_and(|old| old.serves_as(turn.revision, node)) && has_contents(turn, task)
 }
 
-/// Its secrets and configs are those of today: others came with a revision of the same template.
+/// `true` if the task has the current content of its secrets and configs. New content creates a
+/// revision with the same template.
 fn has_contents(turn: &Turn<'_>, task: &Task) -> bool {
     let mut files = turn.revision.spec.container.files().filter(|file| !file.in_place);
     files.all(|file| {

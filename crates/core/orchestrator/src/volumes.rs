@@ -1,7 +1,5 @@
-//! Tasks that follow a volume.
-//!
-//! Owns: ending them when their volume leaves, and sparing them until it does.
-//! Does not know: where volumes go. Invariant: a task runs on while its data is copied for a move.
+//! Stops tasks whose volume has moved to another node. A task keeps running while its data is being
+//! synced for a move.
 
 use types::{Task, TaskState};
 
@@ -10,7 +8,7 @@ use crate::restart::reset_backoff;
 use crate::slots::SlotView;
 use crate::turn::Turn;
 
-/// Ends the slot's tasks that are parted from their volumes; `true` if there were any.
+/// Stops the slot's tasks whose volumes are elsewhere. Returns `true` if there were any.
 pub(crate) fn decide_parted(turn: &mut Turn<'_>, slot: &SlotView<'_>, current: &Task) -> bool {
     let (view, mut any) = (turn.view, false);
     for task in

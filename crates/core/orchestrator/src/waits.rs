@@ -1,8 +1,7 @@
-//! Services that have to be ready before another one starts.
+//! Delays a service's first tasks until the services it depends on are ready, checking every
+//! second.
 //!
-//! Owns: whether they are, and the words for it.
-//! Does not know: what becomes of a service that has started: it goes on when they fail.
-//! Ask again: every second while something is missing.
+//! Once a service has started, it keeps running even if its dependencies fail.
 
 use base::Millis;
 use state::Snapshot;
@@ -11,7 +10,6 @@ use types::{Service, ServiceMode, Task, TaskState};
 
 use crate::turn::Turn;
 
-/// A look at a few services.
 const PERIOD: Millis = Millis::from_secs(1);
 
 /// `true` if the first tasks of the service may be created now: its dependencies are ready.

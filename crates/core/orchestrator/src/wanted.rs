@@ -1,7 +1,7 @@
-//! Which slots a service should have.
+//! Decides which slots a service should have: the replica count, or the eligible nodes of a global
+//! service.
 //!
-//! Owns: the count of replicas, the nodes of a global service, what goes when there are too many.
-//! Does not know: why a task ended. Invariant: scaling down takes from the most crowded node first.
+//! Scaling down removes tasks from the most crowded nodes first.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::slots::SlotView;
 use crate::turn::{KeptSlots, TASKS_PER_PLAN_MAX, Turn};
 use crate::waits::may_start;
 
-/// Makes and removes slots; returns those that stay.
+/// Creates and removes slots. Returns those that stay.
 pub(crate) fn decide_slots<'a>(
     turn: &mut Turn<'_>,
     slots: &'a BTreeMap<SlotKey, SlotView<'a>>,
@@ -25,7 +25,7 @@ pub(crate) fn decide_slots<'a>(
         live.iter().for_each(|slot| turn.set_tally_cleared(slot.key));
         return KeptSlots::new();
     }
-    // Only a start waits for others: what ran before goes on without them.
+    // Dependencies only delay the first start. A running service doesn't need them.
     if live.is_empty() && !may_start(turn) {
         return live;
     }

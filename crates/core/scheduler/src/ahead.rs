@@ -1,9 +1,7 @@
-//! Reading ahead of the queue.
+//! Looks up the services and revisions of the next few dozen task groups in one batch.
 //!
-//! Owns: finding the services and templates of the next groups, some dozens at a time. They lie
-//! all over the memory: looked at one after the other, each costs five waits for it; looked at
-//! together, the processor waits for many at once.
-//! Does not know: what is done with them. Invariant: what is given is what a look-up would give.
+//! They are scattered in memory, so each lookup costs about five cache misses. Batching lets the
+//! CPU overlap them. The results equal those of plain lookups.
 
 use std::collections::VecDeque;
 use std::hint::black_box;
@@ -12,15 +10,14 @@ use std::iter::Peekable;
 use state::Snapshot;
 use types::{Revision, Service, ServiceId, TaskId};
 
-/// Groups that are looked at together.
 const GROUPS: usize = 64;
-/// Tasks looked at for them: where groups are large, reading ahead gains nothing.
+/// Prefetching gains nothing for large groups, so it scans at most this many tasks.
 const TASKS_MAX: usize = 1_024;
 
 type Key = (ServiceId, u64);
 type NextRevision<'a> = Option<(&'a Service, &'a Revision)>;
 
-/// The groups that come next. `Q` is the queue, a second time.
+/// The upcoming groups. `Q` is a second iterator over the queue.
 pub(crate) struct Ahead<'a, Q: Iterator<Item = (ServiceId, u64, TaskId)>> {
     view: &'a Snapshot,
     queue: Peekable<Q>,
@@ -38,7 +35,7 @@ impl<'a, Q: Iterator<Item = (ServiceId, u64, TaskId)>> Ahead<'a, Q> {
         }
     }
 
-    /// Service and template of a group; groups are asked for in the order of the queue.
+    /// Returns a group's service and revision. Groups must be requested in queue order.
     pub(crate) fn get(&mut self, key: Key) -> NextRevision<'a> {
         loop {
             match self.next.pop_front() {
@@ -105,7 +102,7 @@ mod tests {
             for number in 0..services {
                 text += &format!("service s{number} replicas=1\ntask s{number}.1 pending\n");
             }
-            // One whose tasks fill the look ahead.
+            // A service whose tasks fill the prefetch window.
             text += "service many replicas=2000\n";
             for slot in 1..=TASKS_MAX + 10 {
                 text += &format!("task many.{slot} pending\n");

@@ -1,8 +1,8 @@
-//! Generic resources: things that a node has so many of, such as graphics cards.
+//! Counts the generic resources, such as GPUs, that are taken on each node, including those of the
+//! current plan.
 //!
-//! Owns: how many are taken, by the snapshot and by the plan that is made.
-//! Does not know: which of several with names a task gets; the store gives them out.
-//! Invariant: they are looked at only for templates that reserve some; all others cost nothing.
+//! They are only counted for templates that reserve some. The store picks which named resource a
+//! task gets.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use types::Revision;
 
 use crate::nodes::Nodes;
 
-/// By kind and node.
+/// Usage by kind and node.
 #[derive(Default)]
 pub(crate) struct Amounts {
     taken: Option<BTreeMap<(String, usize), u64>>,

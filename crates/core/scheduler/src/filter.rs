@@ -1,8 +1,8 @@
-//! Which nodes a template's tasks may go to, and why not to the others.
+//! Filters nodes by readiness, constraints, platform and devices, and explains why nodes were
+//! rejected.
 //!
-//! Owns: the filters that do not depend on what is placed (ready, constraints, platform), computed
-//! once per distinct list, and the words of all filters.
-//! Invariant: a node is counted under the first filter that it fails, in the order of `Misses`.
+//! These filters don't depend on placements, so their result is cached per distinct list. A node is
+//! counted under the first filter that it fails.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -15,13 +15,13 @@ use crate::nodes::Nodes;
 /// Nodes that pass the filters which do not depend on placements.
 pub(crate) struct AllowedNodes {
     pub nodes: Vec<bool>,
-    /// How many constraints that are soft each of them does not satisfy.
+    /// The number of soft constraints that each node fails.
     pub disliked: Vec<u8>,
     pub count: usize,
     pub misses: Misses,
 }
 
-/// How many nodes fail which filter.
+/// The number of nodes that failed each filter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Misses {
     pub not_ready: usize,
@@ -31,12 +31,12 @@ pub(crate) struct Misses {
     pub devices: usize,
     pub host_ports: usize,
     pub max_replicas: usize,
-    /// In words: the volume that leaves no choice.
+    /// A message about the volume that pins the task.
     pub volume: Option<String>,
 }
 
 impl Misses {
-    /// Swarm's words for it.
+    /// The message in Swarm's wording.
     pub(crate) fn text(&self) -> String {
         let nodes =
             |count: usize| if count == 1 { "1 node".into() } else { format!("{count} nodes") };
@@ -72,7 +72,7 @@ impl Misses {
 /// Constraints, platforms and devices.
 type Key = (Vec<String>, Vec<Platform>, String);
 
-/// Results by distinct list, for one plan.
+/// Filter results for one plan, by distinct list.
 #[derive(Default)]
 pub(crate) struct Filters {
     allowed: BTreeMap<Key, Rc<AllowedNodes>>,
@@ -99,7 +99,7 @@ impl Filters {
         let placement = &revision.spec.placement;
         let devices = &revision.spec.container.host.device_requests;
         let compute = || Rc::new(compute(nodes, revision, &Services { view, pairs }));
-        // What they say changes with each task that is placed.
+        // The result of these constraints changes with every placement.
         if revision.minds_services() {
             return compute();
         }
@@ -159,7 +159,7 @@ fn compute(nodes: &Nodes<'_>, revision: &Revision, services: &Services<'_>) -> A
     allowed
 }
 
-/// More of them make no difference to a node's place in the order.
+/// More failed soft constraints don't lower a node's rank further.
 const DISLIKES_MAX: u8 = 15;
 
 /// Placement of services on nodes, including the tasks that this plan has placed so far.
@@ -210,7 +210,7 @@ impl Matchable for NodeContext<'_> {
     }
 }
 
-/// As nodes report their images; what is not a name, such as an identity, stays as it is.
+/// The form in which nodes report images. An image ID is left unchanged.
 fn reported_form(image: &str) -> String {
     ImageName::parse(image).map_or_else(|_| image.to_owned(), |name| name.to_string())
 }

@@ -1,9 +1,7 @@
-//! Where pending tasks go.
+//! Assigns pending tasks to nodes, and records why a task can't be placed.
 //!
-//! Owns: the filters, the order of nodes, spreading, and the reason why a task cannot be placed.
-//! Does not know: why a task exists, or what becomes of it.
-//! Invariant: a plan never places more on a node than it has room for, counting the plan itself.
-//! Ask again: at once while a plan says there is more; else when a task or a node changes.
+//! A plan never overcommits a node, counting its own placements too. The scheduler runs again at
+//! once if a plan was cut short, and otherwise when a task or node changes.
 
 mod ahead;
 mod amounts;
@@ -33,7 +31,7 @@ use ports::HostPorts;
 /// Tasks that one plan places at most: a log entry of some 600 KB.
 pub const PLACEMENTS_PER_PLAN_MAX: usize = 20_000;
 
-/// The decider of places. Its key is the whole queue.
+/// The decider that places tasks. Its only key is the whole queue.
 #[derive(Debug)]
 pub struct Scheduler;
 
@@ -48,7 +46,7 @@ impl Decider for Scheduler {
     fn mark(view: &Snapshot, event: &Event, dirty: &mut BTreeSet<()>) {
         let concerns = match event {
             Event::Node(_) | Event::Service(_) | Event::Volume(_) => true,
-            // The last one that waited may be gone: then its service's reason goes too.
+            // The last pending task may be gone, in which case its service's reason is cleared.
             Event::Task { service, .. } => {
                 view.pending_count() > 0
                     || view.service(*service).is_some_and(|service| reason::stands(service))
@@ -69,18 +67,17 @@ impl Decider for Scheduler {
     }
 }
 
-/// Ports and generic resources that are taken: few services ask for them, and each node has only so
-/// many.
+/// The host ports and generic resources that are in use. Few services ask for them.
 type ScarceResources<'a> = (&'a mut HostPorts, &'a mut Amounts);
 
-/// Tasks of one service and revision that wait.
+/// The pending tasks of one service and revision.
 pub(crate) struct Group<'a> {
     pub service: &'a Service,
     pub revision: &'a Revision,
     pub tasks: &'a [TaskId],
 }
 
-/// Works the queue off, at most `limit` placements.
+/// Works through the queue, making at most `limit` placements.
 #[must_use]
 pub fn decide_queue(ctx: &mut Ctx<'_>, limit: usize) -> Plan {
     let mut plan = Plan::default();
@@ -94,7 +91,7 @@ pub fn decide_queue(ctx: &mut Ctx<'_>, limit: usize) -> Plan {
     let mut nodes = Nodes::of(view);
     let mut filters = Filters::default();
     let (mut ports, mut claims) = (HostPorts::default(), Amounts::default());
-    // Both are made once and large enough: growing them would cost more than the placing.
+    // Allocate both once at full size, since growing them would cost more than the placement.
     let most = limit.min(view.pending_count());
     let mut pairs: Vec<(TaskId, NodeId)> = Vec::with_capacity(most);
     let mut tasks: Vec<TaskId> = Vec::with_capacity(most);
@@ -124,7 +121,7 @@ pub fn decide_queue(ctx: &mut Ctx<'_>, limit: usize) -> Plan {
             (&mut ports, &mut claims),
             &mut pairs,
         ) {
-            // What one replica lacks, the others lack too.
+            // If one replica can't be placed, neither can the others.
             let others = std::iter::from_fn(of_group).count();
             waiting.insert(service.id);
             reason::set_unplaced(&mut plan, ctx.now, service, count + others, &misses);
@@ -139,7 +136,7 @@ pub fn decide_queue(ctx: &mut Ctx<'_>, limit: usize) -> Plan {
     plan
 }
 
-/// Places what it can; what it cannot is counted with the reasons.
+/// Places as many tasks as possible, and counts the rest with their reasons.
 fn decide_group(
     view: &Snapshot,
     group: &Group<'_>,

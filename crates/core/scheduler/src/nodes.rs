@@ -1,8 +1,7 @@
-//! The nodes as one plan sees them: dense, with what the plan itself has placed counted in.
+//! A dense table of the nodes for one plan, which includes the plan's own placements.
 //!
-//! Owns: room, counts and the order by load.
-//! Invariant: after `refile`, `by_load` holds each node that takes tasks once, under its current
-//! number of tasks.
+//! After `refresh_order`, `by_load` lists every schedulable node once, under its current task
+//! count.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
@@ -17,7 +16,7 @@ pub(crate) struct Candidate<'a> {
     pub tasks: u32,
     cpu_free: u64,
     memory_free: u64,
-    /// The number of tasks under which it stands in the order by load.
+    /// The task count under which the node is listed in `by_load`.
     filed: u32,
 }
 
@@ -39,7 +38,7 @@ impl<'a> Candidate<'a> {
     }
 }
 
-/// All nodes, by their number in this plan; in the order of their ids.
+/// All nodes, ordered by ID and addressed by index.
 pub(crate) struct Nodes<'a> {
     pub list: Vec<Candidate<'a>>,
     /// Nodes that take tasks, the least loaded first; made when it is first asked for.
@@ -80,7 +79,7 @@ impl<'a> Nodes<'a> {
         order.filter(|at| allowed[*at] && self.list[*at].has_room(held)).take(count).collect()
     }
 
-    /// Brings the order up to date. Groups that keep an order of their own never pay for this one.
+    /// Updates the order by load. Groups that keep their own order never pay for this.
     fn refile(&mut self) {
         let Some(by_load) = &mut self.by_load else {
             self.list.iter_mut().for_each(|candidate| candidate.filed = candidate.tasks);

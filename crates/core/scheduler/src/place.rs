@@ -1,8 +1,8 @@
-//! Choosing nodes for the tasks of one group.
+//! Chooses nodes for the tasks of one group.
 //!
-//! Owns: the order of nodes (without rejections, fewest tasks of the service, image at hand, fewest
-//! tasks), spreading over labels, and confirming the nodes of global tasks.
-//! Invariant: after each single placement every node is in the place that the order says.
+//! Nodes are ranked by: no earlier failure of this revision, soft constraints, fewest tasks of the
+//! service, image present, fewest tasks overall. Placement preferences spread tasks over label
+//! values first. The ranking is updated after every placement.
 
 use std::cmp::Reverse;
 use std::collections::binary_heap::PeekMut;
@@ -15,10 +15,9 @@ use crate::filter::{AllowedNodes, Filters, Misses};
 use crate::nodes::{Nodes, value_at};
 use crate::{Group, ScarceResources};
 
-/// A node's place in the order, packed so that one comparison of integers decides; the least goes
-/// first. From the highest bit: whether a task of this very template was rejected or failed there,
-/// how many soft constraints it does not satisfy, the active tasks of the service, whether the
-/// image is missing, all tasks, the node's number.
+/// A node's rank, packed so that one integer comparison orders nodes; the lowest wins. From the
+/// highest bit: whether a task of this revision failed there, failed soft constraints, active tasks
+/// of the service, whether the image is missing, all tasks, and the node's index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank(u128);
 
@@ -48,7 +47,7 @@ impl Rank {
     }
 }
 
-/// Global tasks come with their node: it is only checked.
+/// Global tasks are created with their node, which only has to be checked.
 pub(crate) fn confirm(
     view: &Snapshot,
     group: &Group<'_>,
@@ -127,7 +126,7 @@ pub(crate) fn spread(
     None
 }
 
-/// The nodes that are allowed, in order.
+/// Builds the preference tree from the allowed nodes.
 fn plant(
     view: &Snapshot,
     group: &Group<'_>,
@@ -174,7 +173,7 @@ fn just_placed(
     counts
 }
 
-/// A node that no longer fits is counted under what it lacks, and not looked at again.
+/// A node that is full is counted under the filter it fails, and not considered again.
 fn fits(group: &Group<'_>, nodes: &Nodes<'_>, rank: Rank, misses: &mut Misses) -> bool {
     let spec = &group.revision.spec;
     if !nodes.list[rank.at()].has_room(&spec.resources.reservations) {
@@ -188,7 +187,7 @@ fn fits(group: &Group<'_>, nodes: &Nodes<'_>, rank: Rank, misses: &mut Misses) -
     true
 }
 
-/// A node whose ports or generic resources are taken is counted and not looked at again.
+/// A node whose ports or generic resources are taken is counted, and not considered again.
 fn free(
     view: &Snapshot,
     group: &Group<'_>,
@@ -206,8 +205,8 @@ fn free(
     has_room
 }
 
-/// A small group of a service that has nothing yet: the least loaded nodes that fit, one task each.
-/// `false`, with nothing placed, when there are too few.
+/// The fast path for a small, new service: one task on each of the least loaded nodes. Returns
+/// `false`, having placed nothing, if too few nodes fit.
 fn walk(
     group: &Group<'_>,
     nodes: &mut Nodes<'_>,
@@ -230,7 +229,7 @@ fn has_history(view: &Snapshot, group: &Group<'_>) -> bool {
     view.tallies_of_service(group.service.id).next().is_some()
 }
 
-/// Nodes where a task of this template was rejected or failed: tried last.
+/// Nodes where a task of this revision was rejected or failed. They are tried last.
 fn burnt_nodes(view: &Snapshot, group: &Group<'_>) -> BTreeSet<NodeId> {
     if !has_history(view, group) {
         return BTreeSet::new();
@@ -248,7 +247,7 @@ fn path_of<'a>(
     descriptors: &'a [String],
 ) -> impl Iterator<Item = &'a str> + 'a {
     let value = |labels: &'a Labels, key: &str| labels.get(key).map_or("", String::as_str);
-    // What names no label is the same on all nodes.
+    // A descriptor that names no label is the same on all nodes.
     let one = move |descriptor: &'a String| {
         let after = |prefix: &str| {
             let head = descriptor.get(..prefix.len())?;
@@ -263,7 +262,8 @@ fn path_of<'a>(
     descriptors.iter().map(one)
 }
 
-/// Nodes grouped by the values of labels, level by level; without preferences, one leaf.
+/// Nodes grouped by label values, one level per preference. Without preferences it is a single
+/// leaf.
 struct Tree {
     depth: usize,
     branches: Vec<Branch>,

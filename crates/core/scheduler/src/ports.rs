@@ -1,8 +1,7 @@
-//! Ports of nodes that tasks publish for themselves: each is had once a node and address.
+//! Tracks the host-mode ports that are in use on each node, including those of the current plan.
 //!
-//! Owns: who has which, of the snapshot and of the plan that is made.
-//! Does not know: ports of the mesh, which the store keeps apart from these.
-//! Invariant: it is looked at only for templates that publish such ports; all others cost nothing.
+//! They are only computed for templates that publish such ports. The store keeps mesh ports from
+//! colliding with them.
 
 use std::collections::BTreeMap;
 
@@ -40,8 +39,8 @@ impl HostPorts {
 
     /// Counts one more task on the node.
     pub(crate) fn take(&mut self, revision: &Revision, at: usize) {
-        // Nobody has asked yet: the placement is not known to the snapshot, but nothing that is
-        // asked about was placed before the first question.
+        // The table has not been built yet. The snapshot doesn't know this placement, but no task
+        // with such ports is placed before the first query.
         let Some(taken) = &mut self.taken else { return };
         hold(taken, &revision.host_ports, at);
     }
@@ -49,7 +48,7 @@ impl HostPorts {
 
 type UsedPorts = BTreeMap<(PortProtocol, u16), BTreeMap<usize, Vec<String>>>;
 
-/// Ports that are the same on each node; one that each node chooses is always free.
+/// The ports with a fixed number. A dynamic port is always available.
 fn fixed(ports: &[PortSpec]) -> impl Iterator<Item = &PortSpec> {
     ports.iter().filter(|port| port.published != 0)
 }

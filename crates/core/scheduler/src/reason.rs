@@ -1,7 +1,6 @@
-//! Why tasks wait, in one sentence on their service.
+//! Records on a service why its tasks can't be placed.
 //!
-//! Owns: the scheduler's reason. Invariant: it is written when its code changes, and otherwise at
-//! most every five seconds.
+//! The reason is written at once when its code changes, and otherwise at most every five seconds.
 
 use std::collections::BTreeSet;
 
@@ -30,7 +29,7 @@ pub(crate) fn set_unplaced(
     }
 }
 
-/// Takes the reason from services of which nothing waits any more.
+/// Clears the reason of services that have no pending tasks left.
 pub(crate) fn clear_settled(view: &Snapshot, waiting: &BTreeSet<ServiceId>, plan: &mut Plan) {
     for service in view.services().filter(|s| known(s).is_some() && !waiting.contains(&s.id)) {
         let decider = Author::Scheduler.name().to_owned();

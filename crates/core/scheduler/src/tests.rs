@@ -1,4 +1,4 @@
-//! Placements as text.
+//! Scheduler tests, written as a text fixture and the expected placements.
 
 use base::IdSource;
 use state::{Ctx, Decider};
@@ -293,7 +293,7 @@ fn services_may_seek_and_avoid_each_other() {
     };
     check(&text("service==db"), "assign web.1@b");
     check(&text("service!=db"), "assign web.1@a");
-    // Also what this very plan has placed counts.
+    // Placements in this same plan count too.
     let both = text("service!=db").replace("task db.1 @b running", "task db.1 pending");
     check(&both, "assign db.1@a web.1@b");
     check(&both.replace("service!=db", "service==db"), "assign db.1@a web.1@a");

@@ -1,7 +1,6 @@
-//! Tasks that go where their volumes are.
+//! Places tasks on the nodes that have their volumes.
 //!
-//! Owns: that filter. Does not know: how a volume gets its home, or moves.
-//! Invariant: a task is placed only after each of its volumes has a record that knows its service.
+//! A task is only placed once each of its volumes has a record that lists its service.
 
 use state::Snapshot;
 use types::{NodeId, Slot, Task, TaskId, Volume, VolumePhase};
@@ -12,9 +11,9 @@ use crate::{Group, ScarceResources, place};
 
 enum Place {
     Anywhere,
-    /// The home of the volume of that name.
+    /// On the primary of the named volume.
     Home(NodeId, String),
-    /// For a moment: its volume is being recorded, or moved.
+    /// Not yet: the volume is being recorded or moved.
     Later,
     Nowhere(String),
 }
@@ -98,7 +97,8 @@ fn place_of(view: &Snapshot, group: &Group<'_>, task: &Task, pairs: &[(TaskId, N
     place
 }
 
-/// The node that is about to become the home, because another task of the volume went there.
+/// The node that is about to become the primary, because another task of the volume was placed
+/// there.
 fn first_node(view: &Snapshot, volume: &Volume, pairs: &[(TaskId, NodeId)]) -> Option<NodeId> {
     let tasks = volume.services.iter().flat_map(|service| view.tasks_of_service(*service));
     let planned = |id: TaskId| pairs.iter().find(|(task, _)| *task == id).map(|(_, node)| *node);

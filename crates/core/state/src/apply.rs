@@ -1,8 +1,7 @@
-//! Applies change sets, guarding what must always hold.
+//! Applies change sets to the state and enforces its invariants.
 //!
-//! Owns: every mutation of the state, and every reason to refuse one.
-//! Does not know: where a change set comes from, beyond its author's tag.
-//! Invariant: a refused atom leaves no trace, and every manager refuses the same ones.
+//! A rejected change set leaves no trace, and every manager rejects the same ones. This file
+//! handles the cluster, nodes and tasks; the submodules handle the rest.
 
 mod connection;
 mod data;
@@ -22,7 +21,7 @@ use types::{
 use crate::change::{Change, ChangeSet};
 use crate::{Event, Proposal, Refusal, Snapshot};
 
-/// Where and when a change lands.
+/// The log position and time at which a change is applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     /// Raft index of the entry.
@@ -32,7 +31,7 @@ pub struct Stamp {
 }
 
 impl Snapshot {
-    /// Applies each atom of a proposal; an atom that is refused leaves no trace, the others land.
+    /// Applies each change set of a proposal. A rejected one doesn't affect the others.
     pub fn apply_proposal(
         &mut self,
         index: u64,
@@ -46,7 +45,7 @@ impl Snapshot {
         results
     }
 
-    /// Applies one atom. Events are appended only when it lands.
+    /// Applies one change set. Events are only appended if it succeeds.
     pub fn apply(
         &mut self,
         stamp: Stamp,
@@ -214,7 +213,7 @@ impl Snapshot {
         })
     }
 
-    /// Nothing, when yet another authority was named meanwhile.
+    /// Does nothing if another rotation has replaced this one.
     fn end_succession(
         &mut self,
         stamp: Stamp,
@@ -416,7 +415,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// One step of a task before its node has accepted it.
+    /// Advances a task that its node has not accepted yet.
     fn move_task(
         &mut self,
         stamp: Stamp,
@@ -461,12 +460,12 @@ impl Snapshot {
         self.tasks.insert(task.id, Arc::new(task));
     }
 
-    /// A report that is older than what is known says nothing new; one that repeats it neither.
+    /// Ignores reports that are older than the stored status, or repeat it.
     fn report(&mut self, stamp: Stamp, id: TaskId, status: &TaskStatus, events: &mut Vec<Event>) {
         let Some(known) = self.tasks.get(&id).map(|task| &task.status) else { return };
         let runs = TaskState::Running;
         let begins = self.format_level() >= 2 && status.state == runs && known.state < runs;
-        // By the clock that will say when it ended, so that the difference is right.
+        // Use the clock that will also report the exit, so that the difference is right.
         let ran_since = if begins { status.at } else { known.ran_since };
         let status = TaskStatus { ran_since, ..status.clone() };
         let news = status.state > known.state
@@ -477,7 +476,7 @@ impl Snapshot {
         }
     }
 
-    /// Resources with names that a task gets on a node: the first that nobody there has.
+    /// Picks the first free named resources on the node for a task.
     fn claims_of(&self, task: &Task, node: NodeId) -> Result<Option<Box<Claims>>, Refusal> {
         let revision = self.revisions.get(&(task.service, task.revision));
         let Some(wanted) = revision.map(|r| &r.spec.resources.reservations.generic) else {

@@ -1,7 +1,6 @@
-//! What may be changed, and by whom.
+//! The changes that can be made to the state, and which component may make each.
 //!
-//! Owns: the closed list of changes and of authors, and the table of who may write what.
-//! Invariant: each field has exactly one writer.
+//! Every field has exactly one writer.
 
 use std::sync::Arc;
 
@@ -13,7 +12,7 @@ use types::{
     Succession, Tally, TaskId, TaskNetwork, TaskState, TaskStatus, UpdateStatus,
 };
 
-/// One change. Lists of tasks keep a change of thousands small.
+/// One change. Task changes take lists, so that changing thousands of tasks stays compact.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     CreateCluster(Box<Cluster>),
@@ -23,11 +22,11 @@ pub enum Change {
     },
     /// Further pools, behind those that the cluster has.
     AddAddressPools(Vec<String>),
-    /// Keys of encrypted networks are to be those of the generation after this one.
+    /// Starts the WireGuard key generation after this one.
     RotateNetworkKey {
         expect: u32,
     },
-    /// From here on the log may hold what managers of a lower level do not know.
+    /// From here on, the log may contain entries that older managers can't read.
     RaiseFormatLevel(u32),
     SetJoinTokens {
         worker: String,
@@ -35,9 +34,9 @@ pub enum Change {
     },
     /// Empty: managers are not locked any more.
     SetUnlockKey(String),
-    /// Another authority is to take over; one that was about to gives way to it.
+    /// Starts a CA rotation, replacing any that is under way.
     BeginSuccession(Box<Succession>),
-    /// Every node trusts both: from here on only the new one counts.
+    /// Every node trusts both CAs, so only the new one counts from now on.
     EndSuccession {
         trust: String,
     },
@@ -88,7 +87,7 @@ pub enum Change {
         expect: u64,
         status: Option<UpdateStatus>,
     },
-    /// The spec before the last change by a user counts again.
+    /// Returns to the spec before the last change by a user.
     RollBack {
         id: ServiceId,
         expect: u64,
@@ -111,8 +110,8 @@ pub enum Change {
         decider: String,
         reason: Option<Reason>,
     },
-    /// One task for every slot of the ranges (both ends included) and every node, with identities
-    /// drawn from `seed` in that order.
+    /// Creates one task for every slot in the inclusive ranges and for every node, with IDs
+    /// generated from `seed` in that order.
     CreateTasks {
         service: ServiceId,
         revision: u64,
@@ -125,7 +124,7 @@ pub enum Change {
     AdmitTasks(Vec<TaskId>),
     /// Pending → Assigned.
     AssignTasks(Vec<(TaskId, NodeId)>),
-    /// Raises the desired state; one that is higher already stays.
+    /// Raises the desired state. A higher one is left alone.
     DesireTasks {
         desired: TaskState,
         tasks: Vec<TaskId>,
@@ -155,9 +154,9 @@ pub enum Change {
         service: ServiceId,
         endpoint: Option<Arc<Endpoint>>,
     },
-    /// New → Pending, with what the tasks are given of the network.
+    /// New → Pending, with the tasks' network attachments.
     AttachTasks(Vec<(TaskId, TaskNetwork)>),
-    /// A running task is on one more network.
+    /// Connects a running task to another network.
     ConnectTask {
         task: TaskId,
         connection: Box<Connection>,
@@ -173,7 +172,8 @@ pub enum Change {
         spec: Arc<DataSpec>,
     },
     RemoveData(DataId),
-    /// Replaces the record of a guest; one without connections is removed. From level 3 on.
+    /// Replaces an external endpoint, or removes it if it has no connections. From format level 3
+    /// on.
     SetGuest(Box<Guest>),
     /// Stores a record; a current one takes the name from the others. From level 3 on.
     SetImage(Box<SharedImage>),
@@ -203,19 +203,19 @@ pub enum Change {
         task: Box<types::Task>,
         spec: Arc<types::TaskSpec>,
     },
-    /// A restore waits for this node no longer; addresses of its unknown tasks rest.
+    /// A restore stops waiting for this node. The addresses of its unknown tasks are quarantined.
     SettleNode {
         id: NodeId,
         in_use: Vec<types::Attachment>,
     },
-    /// It is not any more on a network that it was connected to.
+    /// Undoes `ConnectTask`.
     DisconnectTask {
         task: TaskId,
         network: NetworkId,
     },
 }
 
-/// Component that made a change set.
+/// The component that made a change set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Author {
     /// A user, through the control API; and joining, through the certificate service.
@@ -256,7 +256,7 @@ impl Author {
         Self::ALL.into_iter().find(|author| *author as u32 == number)
     }
 
-    /// The table of one writer per field.
+    /// Enforces that each field has one writer.
     #[must_use]
     pub fn may_make(self, change: &Change) -> bool {
         match change {
@@ -320,7 +320,7 @@ impl Author {
     }
 }
 
-/// An atom: its changes land together or not at all.
+/// Changes that are applied together or not at all.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ChangeSet {
     pub author: Author,
@@ -334,7 +334,7 @@ impl ChangeSet {
     }
 }
 
-/// Content of one log entry: atoms, and the time at which they were decided.
+/// The content of one Raft log entry: change sets, and the time at which they were decided.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Proposal {
     pub time: Timestamp,
@@ -344,7 +344,7 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// Changes that no caller asked for.
+    /// Creates a proposal without a caller.
     #[must_use]
     pub fn new(time: Timestamp, atoms: Vec<ChangeSet>) -> Self {
         Self { time, atoms, caller: String::new() }

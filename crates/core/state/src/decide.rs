@@ -1,7 +1,8 @@
-//! The one shape of a decision.
+//! The [`Decider`] trait, which the allocator, orchestrator, scheduler and other control loops
+//! implement.
 //!
-//! Owns: what a decider is given, what it returns, and the trait that one loop drives.
-//! Invariant: same inputs, same plan; events only mark keys dirty, the decider never sees them.
+//! A decider is a pure function from a snapshot to a plan. Events only mark keys as dirty; the
+//! decision never sees them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -14,28 +15,28 @@ use crate::{ChangeSet, Event, Snapshot};
 /// How often the text of a reason may change while its code stays.
 const REASON_REWRITE_PERIOD: Millis = Millis::from_secs(5);
 
-/// Input that a decider may use.
+/// The inputs of a decision.
 pub struct Ctx<'a> {
     pub view: &'a Snapshot,
     pub now: Timestamp,
-    /// Since when the leader has seen nodes down or removed, counted without jumps of its clock,
-    /// and anew by each leader. Others than these are as the view says.
+    /// Since when the leader has seen nodes as down or removed, corrected for jumps of its clock
+    /// and restarted by each leader. For other nodes, the view applies.
     pub silent: &'a BTreeMap<NodeId, Timestamp>,
     pub ids: &'a mut IdSource,
 }
 
-/// Output of a decider: writes, when to ask again, and why.
+/// The result of a decision: changes to write, when to run again, and notes that explain it.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
     pub atoms: Vec<ChangeSet>,
     pub wake_at: Option<Timestamp>,
     pub notes: Vec<Note>,
-    /// The plan was cut at its limit: ask again at once.
+    /// The plan reached its size limit, so the decider must run again at once.
     pub more: bool,
 }
 
 impl Plan {
-    /// Asks again at `at`, or earlier when something else asked for that.
+    /// Schedules the next run at `at`, unless an earlier one is already scheduled.
     pub fn wake(&mut self, at: Timestamp) {
         self.wake_at = Some(self.wake_at.map_or(at, |other| other.min(at)));
     }
@@ -44,8 +45,9 @@ impl Plan {
         self.notes.push(Note { code, service, text });
     }
 
-    /// `true` if a decider's reason is to replace the stored one: at once when its code changes or
-    /// it goes, otherwise at most every five seconds; the decider is then asked again in time.
+    /// `true` if the stored reason should be replaced now. A new code or a cleared reason is
+    /// written at once. Other changes are written at most every five seconds, and the next run is
+    /// scheduled for then.
     #[must_use]
     pub fn rewrites_reason(
         &mut self,
@@ -93,6 +95,6 @@ pub trait Decider {
     /// Adds the keys an event touches. The event is used for nothing else.
     fn mark(view: &Snapshot, event: &Event, dirty: &mut BTreeSet<Self::Key>);
 
-    /// Same inputs, same plan. A key whose object is gone is valid input.
+    /// Must be deterministic, and must accept a key whose object no longer exists.
     fn decide(ctx: &mut Ctx<'_>, key: Self::Key) -> Plan;
 }

@@ -1,18 +1,16 @@
-//! What an applied change touched.
-//!
-//! Owns: the closed list of events. Invariant: an event says where to look, never what is there.
+//! The events that applying a change emits. An event names the object that changed, but carries
+//! none of its data.
 
 use types::{DataId, NetworkId, NodeId, ServiceId, TaskId};
 
-/// Something changed: look at it.
+/// Names an object that has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Event {
     Cluster,
     Node(NodeId),
     Service(ServiceId),
-    /// A network or what was given to it; not that addresses of it were given out.
+    /// A network or its own allocations, but not the addresses allocated on it.
     Network(NetworkId),
-    /// A secret or config.
     Data(DataId),
     /// A standalone container on networks of the cluster.
     Guest(TaskId),

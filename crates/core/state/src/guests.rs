@@ -1,7 +1,6 @@
-//! Guests: standalone containers on attachable networks.
+//! The table of external endpoints: standalone containers on attachable networks.
 //!
-//! Owns: reading and changing their table. Does not know: containers; which addresses are free.
-//! Invariant: a guest's node and networks exist, and its addresses are held as a task's are.
+//! An endpoint's node and networks always exist, and its addresses are owned like a task's.
 
 use std::sync::Arc;
 
@@ -13,7 +12,7 @@ use crate::apply::network::{Cursors, check_apart, conflict};
 use crate::apply::{Stamp, missing};
 use crate::{Event, Refusal, Resting, Snapshot};
 
-/// The first format level whose managers know guests.
+/// The first format level that supports external endpoints.
 const GUESTS_LEVEL: u32 = 3;
 
 impl Snapshot {
@@ -36,8 +35,8 @@ impl Snapshot {
         self.net.attached.range(range).filter_map(|(_, id)| self.guest(*id))
     }
 
-    /// Checks all of a guest but its addresses. Call it before proposing: an older manager stops
-    /// at the entry, even at one that is refused.
+    /// Checks everything but the addresses. Call this before proposing, because an older manager
+    /// stops at such an entry even if it is rejected.
     pub fn check_guest(&self, guest: &Guest) -> Result<(), Refusal> {
         let refuse = |code, message: String| Err(Refusal::Invalid(Fault::new(code, message)));
         if self.format_level() < GUESTS_LEVEL {
@@ -121,7 +120,8 @@ impl Snapshot {
         }
     }
 
-    /// Takes the guests of lost nodes off a network that is being removed; any other keeps it.
+    /// Detaches the endpoints of lost nodes from a network that is being removed. Any other
+    /// endpoint blocks the removal.
     pub(crate) fn evict_guests(
         &mut self,
         stamp: Stamp,

@@ -1,7 +1,5 @@
-//! Images that were built or loaded on nodes.
-//!
-//! Owns: reading and changing their table. Does not know: which nodes should keep them.
-//! Invariant: a name has at most one current record.
+//! The table of shared images, which were built or loaded on nodes. A name has at most one current
+//! record.
 
 use std::sync::Arc;
 
@@ -48,15 +46,15 @@ impl Snapshot {
         &self.images
     }
 
-    /// The current record of a whole name.
+    /// Returns the current record for a fully qualified name.
     #[must_use]
     pub fn image_named(&self, name: &str) -> Option<&Arc<SharedImage>> {
         let later = self.images.0.range((name.to_owned(), String::new())..).map(|(_, image)| image);
         later.take_while(|image| image.name == name).find(|image| image.is_current)
     }
 
-    /// With whose authority an image was named. A record below format level 4 doesn't say, so the
-    /// node's role decides, and a builder counts as working for a manager.
+    /// The role that named an image. Records below format level 4 don't store it, so the node's
+    /// role is used, and a builder counts as a manager.
     #[must_use]
     pub fn namer_of(&self, image: &SharedImage) -> NodeRole {
         image.named_by.unwrap_or_else(|| match self.node(image.node) {

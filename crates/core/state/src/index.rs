@@ -1,13 +1,12 @@
-//! The indexes, kept by every change of a task.
+//! Maintains the task indexes.
 //!
-//! Owns: how a task's entry in each index follows from its record.
-//! Invariant: `reindex(old, new)` leaves exactly what a fresh derivation from the tables would.
+//! After `reindex(old, new)`, the indexes equal what rebuilding them from the tables would give.
 
 use types::{NodeId, Resources, Task, TaskState};
 
 use crate::Snapshot;
 
-/// Resources that a node's tasks hold; only tasks that have a node and have not ended count.
+/// The resources reserved on a node by its tasks that have not exited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     pub tasks: u32,
@@ -116,7 +115,7 @@ impl Snapshot {
         }
     }
 
-    /// A revision that no task refers to, and that is not its service's current one, goes.
+    /// Drops a revision once no task refers to it, unless it is its service's current one.
     fn count_revision(&mut self, task: &Task, by: i64) {
         let key = (task.service, task.revision);
         let count = i64::from(self.revision_users.get(&key).copied().unwrap_or(0)) + by;

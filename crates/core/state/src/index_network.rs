@@ -1,7 +1,6 @@
-//! The indexes of networks, kept by every change of a service, a task or a network.
+//! Maintains the network indexes, and quarantines addresses and ports when they are freed.
 //!
-//! Owns: how entries follow from the records, and what begins to rest.
-//! Invariant: `reindex…(old, new)` leaves exactly what a fresh derivation from the tables would.
+//! After each `reindex_*` call, the indexes equal what rebuilding them from the tables would give.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use crate::networks::Networks;
 use crate::{Holder, Resting};
 
 impl Networks {
-    /// Takes what `old` wants and holds out of every index and puts that of `new` in.
+    /// Replaces the index entries of `old` with those of `new`.
     pub(crate) fn reindex_service(&mut self, old: Option<&Service>, new: Option<&Service>) {
         let same_spec = matches!((old, new), (Some(a), Some(b)) if Arc::ptr_eq(&a.spec, &b.spec));
         if let Some(service) = old {
@@ -82,7 +81,7 @@ impl Networks {
         }
     }
 
-    /// Puts a task's addresses and presence in their places.
+    /// Updates the entries for a task's addresses and its node's presence.
     pub(crate) fn reindex_task(&mut self, old: Option<&Task>, new: Option<&Task>) {
         let none = |task: Option<&Task>| task.is_none_or(|task| task.network.is_none());
         if none(old) && none(new) {
@@ -125,7 +124,7 @@ impl Networks {
         }
     }
 
-    /// Adds a guest to the table and to every index, or removes it.
+    /// Adds an external endpoint to the table and all indexes, or removes it.
     pub(crate) fn index_guest(&mut self, guest: &Arc<Guest>, add: bool) {
         if add {
             self.guests.insert(guest.id, Arc::clone(guest));
@@ -147,7 +146,7 @@ impl Networks {
         }
     }
 
-    /// Starts the rest period of addresses that `old` held and `new` does not.
+    /// Quarantines the addresses that `old` had and `new` doesn't.
     pub(crate) fn rest_of_task(&mut self, now: Timestamp, old: &Task, new: Option<&Task>) {
         if old.network.is_none() || new.is_some_and(|new| new.status.state <= TaskState::Running) {
             return;
@@ -157,7 +156,7 @@ impl Networks {
         }
     }
 
-    /// The same of a service.
+    /// Quarantines the addresses and ports that `old` had and `new` doesn't.
     pub(crate) fn rest_of_service(&mut self, now: Timestamp, old: &Service, new: Option<&Service>) {
         let kept = |network, address| {
             let mut held = new.into_iter().flat_map(Service::held).flat_map(addresses_of);
@@ -181,7 +180,7 @@ impl Networks {
         }
     }
 
-    /// Keeps which nodes are behind; `new` is what the node is now.
+    /// Tracks which nodes are behind with their network map.
     pub(crate) fn reindex_node(&mut self, id: NodeId, new: Option<&Node>) {
         let behind =
             |node: &Node| !node.is_lost() && node.status.has(ConditionCode::DataPathBehind);
@@ -191,7 +190,7 @@ impl Networks {
         }
     }
 
-    /// Something is free from now on; what has rested long enough is forgotten.
+    /// Quarantines something that was just freed, and drops expired entries.
     pub(crate) fn rest_now(&mut self, now: Timestamp, what: Resting) {
         while let Some((until, past)) = self.resting_until.get_min().copied()
             && until <= now
@@ -210,7 +209,7 @@ impl Networks {
         self.resting_until.insert((until, what));
     }
 
-    /// Somebody holds it again.
+    /// Called when it gets a new owner.
     pub(crate) fn wake(&mut self, what: Resting) {
         if let Some(until) = self.resting.remove(&what) {
             self.resting_until.remove(&(until, what));

@@ -1,9 +1,8 @@
-//! The replicated state: tables, snapshots, change sets, and the shape of a decision.
+//! The replicated state machine: the cluster's tables and indexes, the changes that can be made to
+//! them, and the [`Decider`] trait for control loops.
 //!
-//! Owns: every table and index, the changes that may be made to them, and `apply`.
-//! Does not know: Raft, protobuf, tokio, or who decides what.
-//! Invariant: `apply` is a function of (state, stamp, change set): it asks for no time, no identity
-//! and no randomness, so every manager that applies the same changes has the same state.
+//! `apply` depends only on the state, the stamp and the change set. It reads no clock and generates
+//! no IDs, so all managers that apply the same log reach the same state.
 
 mod apply;
 mod change;

@@ -1,6 +1,4 @@
-//! A member of the managers' group.
-//!
-//! Owns: the facts about one, as its leader sees them. Invariant: plain data, decided on elsewhere.
+//! A member of the Raft group, as the leader sees it.
 
 /// One member of the Raft group, as its leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

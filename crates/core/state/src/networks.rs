@@ -1,8 +1,7 @@
-//! Networks, and who holds what of them: tables, indexes, and how they are read.
+//! The network tables and indexes, with their read accessors.
 //!
-//! Owns: the table of networks and of what rests, and the indexes of addresses, ports and users.
-//! Does not know: how they change; that is `apply_network` and `index_network`.
-//! Invariant: the indexes are functions of networks, services and tasks; what rests is a table.
+//! The indexes are derived from networks, services and tasks. The quarantine list can't be derived,
+//! so it is a stored table.
 
 use std::net::IpAddr;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -17,18 +16,18 @@ use types::{
 
 use crate::Snapshot;
 
-/// How soon it is looked again whether the last node has caught up.
+/// How often to check whether the last lagging node has caught up.
 const BEHIND_RETRY_PERIOD: Millis = Millis::from_secs(5);
 
-/// Owner of an address on a network.
+/// The owner of an address on a network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Holder {
     Service(ServiceId),
-    /// A task or a guest.
+    /// A task or an external endpoint.
     Task(TaskId),
 }
 
-/// Address, port or VXLAN network identifier that was freed a short time ago.
+/// An address, port or VNI that was freed recently and must not be reused yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Resting {
     Address(NetworkId, IpAddr),
@@ -36,14 +35,14 @@ pub enum Resting {
     Vni(u32),
 }
 
-/// The part of the state that is about networks.
+/// The network part of the state.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Networks {
     pub(crate) networks: OrdMap<NetworkId, Arc<Network>>,
-    /// Freed, and not to be given out in the circle until then.
+    /// Freed resources, and when they may be allocated again.
     pub(crate) resting: OrdMap<Resting, Timestamp>,
     pub(crate) resting_until: OrdSet<(Timestamp, Resting)>,
-    /// Live nodes that have not carried out what they were told: meanwhile no rest ends.
+    /// Live nodes that have not applied their network map. While there are any, no quarantine ends.
     pub(crate) behind: OrdSet<NodeId>,
     pub(crate) names: OrdMap<Arc<str>, NetworkId>,
     pub(crate) vnis: OrdMap<u32, NetworkId>,
@@ -51,11 +50,11 @@ pub(crate) struct Networks {
     pub(crate) held: OrdMap<(NetworkId, IpAddr), Holder>,
     /// Fixed addresses that the specs of services ask for, held or not.
     pub(crate) fixed: OrdMap<(NetworkId, IpAddr), ServiceId>,
-    /// Tasks and guests.
+    /// Tasks and external endpoints.
     pub(crate) attached: OrdSet<(NetworkId, TaskId)>,
     pub(crate) guests: OrdMap<TaskId, Arc<Guest>>,
     pub(crate) guests_by_node: OrdSet<(NodeId, TaskId)>,
-    /// How many attached tasks and guests a node has.
+    /// The number of attached tasks and external endpoints on each node.
     pub(crate) present: OrdMap<(NetworkId, NodeId), u32>,
     pub(crate) users: OrdSet<(NetworkId, ServiceId)>,
     /// Ports that the specs of services ask for.
@@ -103,31 +102,31 @@ impl Snapshot {
         self.net.held.get(&(network, address)).copied()
     }
 
-    /// The service whose spec asks for an address.
+    /// The service whose spec requests this address.
     #[must_use]
     pub fn fixed_for(&self, network: NetworkId, address: IpAddr) -> Option<ServiceId> {
         self.net.fixed.get(&(network, address)).copied()
     }
 
-    /// `true` if `what` was freed so recently that a node may still send to its last holder.
+    /// `true` if `what` was freed so recently that a node may still send to its last owner.
     #[must_use]
     pub fn rests(&self, what: Resting, now: Timestamp) -> bool {
         let until = self.net.resting.get(&what);
         until.is_some_and(|until| *until > now || !self.net.behind.is_empty())
     }
 
-    /// The same for something that there is no other of: a short rest is enough for it.
+    /// The shorter check, for when nothing else is free.
     #[must_use]
     pub fn must_rest(&self, what: Resting, now: Timestamp) -> bool {
         self.rests(what, now + Millis(limits::REST_PERIOD.0 - limits::REST_MIN.0))
     }
 
-    /// All that rests, also what has rested long enough and was not looked at since.
+    /// All quarantine entries, including expired ones that have not been dropped yet.
     pub fn resting(&self) -> impl Iterator<Item = (Resting, Timestamp)> {
         self.net.resting.iter().map(|(what, until)| (*what, *until))
     }
 
-    /// When the next thing may have rested, after `now`.
+    /// The next time after `now` at which a quarantine may end.
     #[must_use]
     pub fn next_rested(&self, now: Timestamp) -> Option<Timestamp> {
         if !self.net.behind.is_empty() && !self.net.resting.is_empty() {
@@ -155,7 +154,7 @@ impl Snapshot {
         self.net.present.range(range).map(|((_, node), count)| (*node, *count))
     }
 
-    /// A service, a task or a guest needs the network.
+    /// `true` if a service, task or external endpoint uses the network.
     #[must_use]
     pub fn is_network_used(&self, network: NetworkId) -> bool {
         self.services_on_network(network).next().is_some()

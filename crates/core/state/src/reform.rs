@@ -1,8 +1,8 @@
-//! The state of a cluster that goes on with one of its managers, the others being lost.
+//! Rewrites the state so that a cluster can continue with a single manager, after
+//! `--force-new-cluster` or a restore.
 //!
-//! Owns: what changes with that. Does not know: how the managers were lost, or their log.
-//! Invariant: the epoch is raised, so that nodes follow a manager whose index may be lower than
-//! what they were told last.
+//! The epoch is raised, so that nodes follow the manager even if its Raft index is lower than the
+//! last they saw.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use types::{ManagerStatus, NodeId, NodeRole, Restoration, limits};
 use crate::Snapshot;
 
 impl Snapshot {
-    /// The state of a file as a restore begins with it, before its one manager is chosen.
+    /// The state that a restore starts from, before its only manager is chosen.
     #[must_use]
     pub fn restored(&self, incarnation: u64, now: Timestamp) -> Self {
         let mut state = self.clone();

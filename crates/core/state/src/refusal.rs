@@ -2,10 +2,10 @@
 
 use types::{ErrorCode, Fault, TaskId};
 
-/// Why an atom was refused. Nothing of it has landed.
+/// Why a change set was rejected. None of its changes were applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// Decided on a state gone by: decide again.
+    /// The decision was based on a stale state. Decide again.
     #[error("{what} does not exist")]
     Missing { what: String },
     #[error("name conflicts with an existing object: service {name} already exists")]
@@ -15,7 +15,7 @@ pub enum Refusal {
     /// Read the object again, then retry.
     #[error("update out of sequence: {what} has changed meanwhile")]
     OutOfDate { what: String },
-    /// Decided on a state gone by: decide again.
+    /// The decision was based on a stale state. Decide again.
     #[error("task {task} is {state}, not {wanted}")]
     WrongState { task: TaskId, state: &'static str, wanted: &'static str },
     /// A bug: this author does not write this field.
@@ -24,10 +24,10 @@ pub enum Refusal {
     /// The cluster is as large as it may get.
     #[error("the cluster has {max} {what} already, no more are allowed")]
     Full { what: &'static str, max: usize },
-    /// Decided on a state gone by: decide again. A user: choose another one.
+    /// A decider should decide again, and a user should choose another value.
     #[error("{what} is held by {by} already")]
     Taken { what: String, by: String },
-    /// A bug, or decided on a state gone by: decide again.
+    /// A bug, or a decision based on a stale state. Decide again.
     #[error("{what} cannot be given out: {why}")]
     Unfit { what: String, why: &'static str },
     /// Invalid value that the API's checks would have refused.
@@ -36,7 +36,7 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// The same for a user.
+    /// Converts it into an error for the user.
     #[must_use]
     pub fn to_fault(&self) -> Fault {
         let code = match self {

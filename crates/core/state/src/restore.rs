@@ -1,7 +1,7 @@
-//! Builds a state from the records of a stored snapshot.
+//! Rebuilds the state from the records of a stored snapshot.
 //!
-//! Owns: the order in which records become tables and indexes, and the check of their references.
-//! Invariant: what it returns is a state that `apply` could have made, or an error.
+//! References between records are checked, so the result is either a state that `apply` could have
+//! produced, or an error.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -1,16 +1,15 @@
-//! What may still be stored when the managers' disk is nearly full.
+//! Decides which proposals are still accepted when a manager's disk is nearly full.
 //!
-//! Owns: telling changes that take room for good from those that end something.
-//! Does not know: how much room there is. Invariant: whatever a user can do to get room is never
-//! refused for the want of it, nor what the managers do in its course.
+//! Anything that a user can do to free space is always accepted, as are the changes that the
+//! managers make as a result.
 
 use types::{Availability, ServiceMode};
 
 use crate::{Author, Change, Proposal, Snapshot};
 
 impl Proposal {
-    /// `true` if the proposal may be stored when little disk space is left. Changes of deciders and
-    /// nodes always may: they end in something that is removed, or are small.
+    /// `true` if the proposal may be stored when little disk space is left. Changes by deciders and
+    /// nodes always may, since they are small or lead to a removal.
     #[must_use]
     pub fn needs_little_room(&self, view: &Snapshot) -> bool {
         self.atoms.iter().all(|atom| {

@@ -1,8 +1,7 @@
-//! The tables, and how they are read.
+//! [`Snapshot`]: the cluster's tables and indexes, with their read accessors.
 //!
-//! Owns: every table and its reading access. A clone is cheap: it shares everything.
-//! Does not know: how a table is changed; that is `apply` and `index`.
-//! Invariant: indexes are functions of the tables; `verify` derives them afresh and compares.
+//! The tables are persistent data structures, so cloning is cheap. The indexes are derived from the
+//! tables, which `verify` checks.
 
 use std::sync::Arc;
 
@@ -16,7 +15,8 @@ use types::{
 use crate::index::Usage;
 use crate::networks::Networks;
 
-/// The whole state at one index. Cloning it costs some sixty counters, whatever its size.
+/// The whole state at one Raft index. Cloning it bumps about sixty reference counts, whatever its
+/// size.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Snapshot {
     pub(crate) index: u64,
@@ -64,7 +64,7 @@ impl Snapshot {
         self.cluster.as_ref()
     }
 
-    /// The level of the format that every manager reads.
+    /// The highest format level that every manager supports.
     #[must_use]
     pub fn format_level(&self) -> u32 {
         self.cluster.as_ref().map_or(types::limits::FORMAT_LEVEL, |cluster| cluster.format_level)
@@ -76,7 +76,6 @@ impl Snapshot {
         self.data.get(&id)
     }
 
-    /// Secrets and configs.
     pub fn data_files(&self) -> impl Iterator<Item = &Arc<DataFile>> {
         self.data.values()
     }
@@ -204,7 +203,7 @@ impl Snapshot {
         key.map(|(node, _)| *node)
     }
 
-    /// Tasks that are New, of one service.
+    /// A service's tasks in state New.
     pub fn fresh_tasks(&self, service: ServiceId) -> impl Iterator<Item = TaskId> {
         self.fresh.range((service, TaskId::MIN)..=(service, TaskId::MAX)).map(|(_, id)| *id)
     }

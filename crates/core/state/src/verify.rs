@@ -1,11 +1,9 @@
-//! Derives every index afresh and compares.
-//!
-//! Owns: the check that tests and simulation run after each step; it costs time and memory in
-//! proportion to the state. Invariant: it never changes anything.
+//! Rebuilds every index from the tables and compares, for tests and the simulation. It takes time
+//! and memory in proportion to the state.
 
 use crate::{Restore, Snapshot};
 
-/// `Err` names the first index or reference that is not what the tables say.
+/// Fails with the first index or reference that doesn't match the tables.
 pub fn verify(view: &Snapshot) -> Result<(), String> {
     let mut restore = Restore::new(view.index, view.time);
     if let Some(cluster) = &view.cluster {

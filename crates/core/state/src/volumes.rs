@@ -1,7 +1,5 @@
-//! Volumes that tasks follow.
-//!
-//! Owns: reading and changing their table, and what it means for a task.
-//! Does not know: where a volume should be. Invariant: a generation never goes back.
+//! The table of volumes that tasks follow, and what it means for their tasks. A volume's generation
+//! never decreases.
 
 use std::sync::Arc;
 

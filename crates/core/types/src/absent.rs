@@ -1,10 +1,8 @@
-//! Parts of a task's template that a user left out.
+//! Remembers which parts of a task template the user omitted, and omits them again in API
+//! responses.
 //!
-//! Owns: docker's JSON of the template, and which of its parts were not written: they are left out
-//! again when it is shown, since tools that compare what they asked for with what is there would
-//! see a change, and restart the service.
-//! Does not know: what counts instead; the types say so by their defaults.
-//! Invariant: a part that has been changed since is shown, whatever was left out before.
+//! Tools that compare the spec they sent with the one they read back would otherwise see a change
+//! and restart the service. A part that has been changed since is always shown.
 
 use base::Nanos;
 use serde::{Deserialize, Serialize};
@@ -15,7 +13,7 @@ use crate::{
     RestartPolicy, Runtime, TaskResources, TaskSpec,
 };
 
-/// A bit for each part; as it is stored.
+/// One bit for each omitted part of a task template. The bits are stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Absent(pub u32);
 
@@ -44,14 +42,14 @@ impl Absent {
         value.unwrap_or_default()
     }
 
-    /// `None`: it was left out, and is as it was.
+    /// Returns `None` if the part was omitted and still has its default value.
     fn show<T: Default + PartialEq>(self, part: u32, value: T) -> Option<T> {
         let is_absent = self.0 & part != 0 && value == T::default();
         (!is_absent).then_some(value)
     }
 }
 
-/// `TaskTemplate` in docker's JSON.
+/// `TaskTemplate` in Docker's JSON.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(crate) struct Template {
@@ -83,7 +81,7 @@ struct Amounts {
     memory_swappiness: Option<i64>,
 }
 
-/// The condition and the number of attempts are always there, as docker's.
+/// As in Docker, the condition and the number of attempts are always present.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct Policy {

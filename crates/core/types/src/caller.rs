@@ -1,8 +1,6 @@
-//! Users and programs that make requests, and the rights that requests need.
+//! Who makes an API request, and the permission that a request needs.
 //!
-//! Owns: the name of a caller, the way that it came, and its role.
-//! Does not know: how a caller is recognized, or how a right is decided.
-//! Invariant: a caller is made where its connection comes in; only managers pass one on.
+//! A caller is identified where its connection is accepted. Only managers may forward one.
 
 use std::collections::BTreeSet;
 
@@ -15,14 +13,14 @@ pub struct Caller {
     pub role: Role,
 }
 
-/// Kind of connection that a caller came by.
+/// The kind of connection that a caller used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Via {
     /// The daemon's unix socket, also through ssh.
     Socket,
     /// The port for clients with a certificate.
     Tls,
-    /// A manager asks for itself.
+    /// A manager acting on its own behalf.
     Manager,
 }
 
@@ -39,14 +37,14 @@ impl Via {
     }
 }
 
-/// Right that a request needs. Each one includes those before it.
+/// The permission that a request needs. Each one includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
-    /// Not needed by anything but a sign of life.
+    /// No permission: only for pings.
     Open,
     /// Reading lists, logs, reasons and events.
     View,
-    /// Changing services and all that belongs to them, and programs in their containers.
+    /// Changing services and their resources, and running commands in their containers.
     Deploy,
     /// Everything: nodes, the cluster's settings and tokens, images.
     Admin,
@@ -66,11 +64,11 @@ impl Right {
     }
 }
 
-/// Highest right of a caller, and the stacks that it is for.
+/// A caller's highest permission, and the stacks it applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Role {
     pub right: Right,
-    /// `None`: all of them, and what belongs to none.
+    /// `None` means all stacks, and objects outside any stack.
     pub stacks: Option<BTreeSet<String>>,
 }
 

@@ -1,8 +1,4 @@
-//! Capabilities by name and by number.
-//!
-//! Owns: the one list of names, and how people may write them.
-//! Does not know: what a container gets by default, or what this machine's kernel has.
-//! Invariant: a name's place in the list is the kernel's number of it.
+//! Linux capability names and numbers. A name's index in [`CAPABILITIES`] is its kernel number.
 
 /// Linux capability, or all of them, as a user wrote it in `--cap-add` or `--cap-drop`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,7 +10,7 @@ pub enum Capability {
 }
 
 impl Capability {
-    /// Understands a name with or without `CAP_`, in any case; `None` when there is no such.
+    /// Parses a name with or without `CAP_`, in any case.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let upper = text.to_ascii_uppercase();

@@ -1,8 +1,7 @@
-//! The checks of what users ask for.
+//! Validates service, node and cluster specs.
 //!
-//! Owns: every refusal of a spec, with the field and what would be right.
-//! Does not know: other objects; whether a name is taken is the store's to say.
-//! Invariant: nothing that this version cannot act on gets past it.
+//! Every error names the field and says what is allowed. Anything that this version can't act on is
+//! rejected. Checks that involve other objects, such as name conflicts, happen in `state`.
 
 mod container;
 mod data;
@@ -31,8 +30,8 @@ use crate::{
 };
 
 impl ServiceSpec {
-    /// Refuses what is wrong with it, what this version does not do, or what a manager that reads
-    /// no higher level of the format would refuse: all must store the same.
+    /// Rejects a spec that is invalid or unsupported, or that needs a format level above `level`.
+    /// All managers must be able to store the same spec.
     pub fn check(&self, level: u32) -> Result<(), Fault> {
         check_name("--name", &self.name)?;
         check_labels("--label", &self.labels)?;
@@ -95,7 +94,7 @@ fn check_update(kind: &str, config: &UpdateConfig) -> Result<(), Fault> {
 }
 
 impl TaskSpec {
-    /// Refuses a template that no node can run, or that needs more than this format level.
+    /// Rejects a template that no node can run, or that needs a format level above `level`.
     pub fn check(&self, level: u32) -> Result<(), Fault> {
         self.container.check(level)?;
         check_resources("limit", &self.resources.limits)?;
@@ -134,7 +133,7 @@ impl TaskSpec {
         }
         check_generic(&self.resources, level)?;
         check_list("--placement-pref", &self.placement.spread)?;
-        // Later managers take what docker takes: where no node has the label, nothing is spread.
+        // Newer managers accept what Docker does. If no node has the label, nothing is spread.
         for descriptor in self.placement.spread.iter().filter(|_| level < 2) {
             check_spread(descriptor)?;
         }
@@ -145,7 +144,7 @@ impl TaskSpec {
     }
 }
 
-/// Refuses labels that are too many, too large or without a key.
+/// Rejects too many labels, oversized labels and empty keys.
 pub fn check_labels(field: &str, labels: &Labels) -> Result<(), Fault> {
     if labels.len() > LABELS_MAX {
         return Err(Fault::invalid(field, format!("at most {LABELS_MAX} labels are allowed")));
@@ -163,15 +162,15 @@ pub fn check_labels(field: &str, labels: &Labels) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Refuses a node spec that no node may have.
+/// Rejects an invalid node spec.
 pub fn check_node_spec(spec: &NodeSpec) -> Result<(), Fault> {
     check_labels("--label-add", &spec.labels)?;
     spec.check_wishes()?;
     if spec.name.is_empty() { Ok(()) } else { check_name("name", &spec.name) }
 }
 
-/// The UDP ports of a new cluster: that of the data path, where zero is docker's, and the two of
-/// encrypted networks, where none are the usual ones.
+/// Validates a new cluster's UDP ports: the VXLAN port and the two WireGuard ports. Zero or an
+/// empty list selects the defaults.
 ///
 /// # Errors
 /// Names the option, with what would be right.
@@ -180,7 +179,7 @@ pub fn check_udp_ports(data_path: u32, encryption: &[u32]) -> Result<(u16, [u16;
     let path = match data_path {
         0 => DATA_PATH_PORT_DEFAULT,
         port => in_range(port).ok_or_else(|| {
-            // Docker's words.
+            // Docker's message.
             let message =
                 format!("Datapath port number is not in valid range (1024-49151) : {port}");
             Fault::invalid("--data-path-port", message)
@@ -213,10 +212,10 @@ pub fn check_udp_ports(data_path: u32, encryption: &[u32]) -> Result<(u16, [u16;
     Ok((path, two))
 }
 
-/// Docker's range of the data path's port: below those that systems give out by themselves.
+/// Docker's range for the data path port, which lies below the ephemeral ports.
 const UDP_PORTS: std::ops::RangeInclusive<u16> = 1_024..=49_151;
 
-/// Refuses cluster settings out of their bounds.
+/// Rejects cluster settings that are out of range.
 pub fn check_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault> {
     if level < 2 && (spec.entries_kept.is_some() || spec.force_rotate > 0) {
         return Err(older("spec.raft"));
@@ -238,7 +237,7 @@ pub fn check_cluster_spec(spec: &ClusterSpec, level: u32) -> Result<(), Fault> {
             format!("must be at most {TASK_HISTORY_MAX}"),
         ));
     }
-    // Later managers take any, as docker's do: see `ClusterSpec::heartbeat`.
+    // Later managers take any, as Docker's do: see `ClusterSpec::heartbeat`.
     if level < 3 {
         let (min, max) = (HEARTBEAT_MIN, HEARTBEAT_MAX);
         check_between("--dispatcher-heartbeat", spec.dispatcher_heartbeat, min, max)?;
@@ -374,7 +373,7 @@ fn check_spread(descriptor: &str) -> Result<(), Fault> {
         .hint("write spread=node.labels.KEY or spread=engine.labels.KEY"))
 }
 
-/// Some managers would refuse it; which is not for long.
+/// The error for a field that can't be used until all managers are upgraded.
 fn older(field: &str) -> Fault {
     let fault = unsupported(field, "not every manager of the cluster runs this version yet");
     fault.hint("upgrade Shoal on all managers first")

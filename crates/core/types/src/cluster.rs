@@ -1,7 +1,5 @@
-//! The cluster: its settings, its root of trust and its join tokens.
-//!
-//! Owns: the one record of that kind.
-//! Invariant: its secrets are not printed, not even for debugging.
+//! The cluster record: its settings, CA and join tokens. Its secrets are never printed, not even by
+//! `Debug`.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Formatter};
@@ -24,10 +22,10 @@ pub struct ClusterSpec {
     /// From a node's last heartbeat until its tasks are replaced.
     pub down_grace: Millis,
     pub autolock: bool,
-    /// Docker's number of entries behind a snapshot, for managers that are a little late. Shown as
-    /// it was written: the store knows by itself what they need.
+    /// Docker's number of entries to keep for slow followers. It is only displayed, since the store
+    /// works that out itself.
     pub entries_kept: Option<u64>,
-    /// Docker's counter of wishes for another root certificate.
+    /// Docker's counter that forces a CA rotation when it changes.
     pub force_rotate: u64,
 }
 
@@ -55,7 +53,7 @@ impl ClusterSpec {
         self.labels.get(crate::wishes::WORKER_IMAGES).is_none_or(|value| value != "off")
     }
 
-    /// How often nodes send a heartbeat: what was asked for, within what managers and repairs bear.
+    /// The heartbeat period, clamped to the supported range.
     #[must_use]
     pub fn heartbeat(&self) -> Millis {
         self.dispatcher_heartbeat.clamp(limits::HEARTBEAT_MIN, limits::HEARTBEAT_MAX)
@@ -74,12 +72,11 @@ pub struct Cluster {
     pub worker_token: String,
     /// Secret.
     pub manager_token: String,
-    /// Secret. What managers lock their keys with; empty: nothing.
+    /// Secret. Managers encrypt their keys with it. Empty if autolock is off.
     pub unlock_key: String,
-    /// As `NodeDescription::trust` of a node that trusts whom it should; empty: the authority was
-    /// never replaced.
+    /// The trust digest that every node should report. Empty if the CA was never rotated.
     pub trust: String,
-    /// While the authority is being replaced.
+    /// Set while the CA is being rotated.
     pub succession: Option<Box<Succession>>,
     pub format_level: u32,
     /// Raised by a restore, so that nodes follow it though its index is lower.
@@ -87,12 +84,13 @@ pub struct Cluster {
     pub data_path_port: u32,
     /// UDP ports of encrypted networks.
     pub encryption_ports: [u16; 2],
-    /// Which keys nodes should have; raised when they are to change. At least 1.
+    /// The generation of WireGuard keys that nodes should have. Raised to rotate them; at least 1.
     pub network_key_generation: u32,
     pub address_pools: Vec<String>,
     pub address_pool_mask: u32,
     pub next_node_number: u32,
-    /// The /48 that IPv6 subnets are cut of; `None` in a cluster that was made without.
+    /// The /48 that IPv6 subnets are allocated from. `None` in a cluster that was created without
+    /// one.
     pub ula_prefix: Option<Ipv6Net>,
     /// Where the search for the next free VXLAN network identifier begins.
     pub next_vni: u32,
@@ -106,7 +104,7 @@ pub struct Cluster {
     pub backup: Option<Box<crate::ClusterBackup>>,
 }
 
-/// A restore from a file, after which nodes may know more than the managers.
+/// A restore from a backup file. Afterwards, nodes may know more than the managers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restoration {
     /// Drawn at random, never zero: two restores of one file have the same epoch.
@@ -114,7 +112,7 @@ pub struct Restoration {
     pub at: Timestamp,
     /// The first index after the restore, above all that the lost managers gave out.
     pub index: u64,
-    /// Workers that have not yet said which tasks they run.
+    /// Workers that have not yet reported which tasks they run.
     pub awaited: Vec<NodeId>,
 }
 
@@ -126,21 +124,21 @@ impl Restoration {
     }
 }
 
-/// The authority that takes over once every node trusts it.
+/// The new CA, which takes over once every node trusts it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Succession {
     pub certificate: String,
     /// Secret.
     pub key: String,
-    /// The new authority's key, certified by the present one: for nodes that know only that.
+    /// The new CA's key, certified by the current CA for nodes that trust only the current one.
     pub link: String,
-    /// Secret. Tokens name the authority, so that both change with it.
+    /// Secret. Join tokens contain the CA's digest, so both change with it.
     pub worker_token: String,
     /// Secret.
     pub manager_token: String,
-    /// Digest that nodes report when they trust both authorities.
+    /// The digest that nodes report when they trust both CAs.
     pub trust_both: String,
-    /// Digest that nodes report when they trust only the new authority.
+    /// The digest that nodes report when they trust only the new CA.
     pub trust: String,
 }
 
@@ -151,7 +149,7 @@ impl Debug for Succession {
 }
 
 impl Cluster {
-    /// `true` if the node does not yet trust the authorities that it should.
+    /// `true` if the node does not yet trust the CAs that it should.
     #[must_use]
     pub fn is_mistrusted_by(&self, node: &Node) -> bool {
         !self.trust.is_empty() && node.description.trust != self.trust

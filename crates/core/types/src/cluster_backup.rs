@@ -29,8 +29,7 @@ pub struct ClusterBackup {
 const CLOCK_MARGIN: Millis = Millis::from_secs(600);
 
 impl ClusterBackup {
-    /// # Errors
-    /// Names the option of `swarm backup` that is wrong.
+    /// Fails with an error that names the invalid option of `swarm backup`.
     pub fn check(&self) -> Result<(), Fault> {
         match (is_bucket("TARGET", &self.target)?, self.secret.is_empty()) {
             (true, true) => {

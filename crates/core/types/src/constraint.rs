@@ -1,11 +1,10 @@
-//! Placement constraints: `key==value`, `key!=value`, and what docker has not: `>=` and the like
-//! for labels that are numbers or versions, `||` between them, and `prefer ` before one that only
-//! counts where there is a choice.
+//! Parses and evaluates placement constraints.
 //!
-//! Owns: the grammar, the closed list of keys, and whether a node satisfies one.
-//! Does not know: the store; a node's facts come in through [`Matchable`].
-//! Invariant: a constraint that parsed has a key that exists, so a typo cannot make a service
-//! unschedulable (Swarm accepts it and waits for ever).
+//! Besides Docker's `key==value` and `key!=value`, Shoal supports ordering operators such as `>=`
+//! for numbers and versions, `||` between comparisons, and a `prefer ` prefix for soft constraints.
+//!
+//! Unknown keys are rejected, so a typo can't make a service unschedulable. Swarm accepts them and
+//! waits forever.
 
 use std::cmp::Ordering;
 use std::fmt::{self, Display, Formatter};
@@ -30,10 +29,10 @@ pub enum ConstraintKey {
     Service,
 }
 
-/// One constraint: any of its comparisons will do.
+/// A constraint, which is satisfied if any of its comparisons is.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Constraint {
-    /// Other nodes are taken too when there are none like that.
+    /// If no node matches, other nodes are used.
     pub soft: bool,
     pub any: Vec<Comparison>,
 }
@@ -57,7 +56,7 @@ pub enum Operator {
 }
 
 impl Operator {
-    /// Those of two characters first: another one begins like them.
+    /// Two-character operators come first, because the others are their prefixes.
     const ALL: [(Self, &str); 6] = [
         (Self::Equal, "=="),
         (Self::NotEqual, "!="),
@@ -87,7 +86,7 @@ impl Operator {
     }
 }
 
-/// The facts of a node that constraints compare with.
+/// The attributes of a node that constraints are evaluated against.
 pub trait Matchable {
     fn id_text(&self) -> String;
     fn hostname(&self) -> &str;
@@ -97,8 +96,8 @@ pub trait Matchable {
     fn architecture(&self) -> &str;
     fn node_labels(&self) -> &Labels;
     fn engine_labels(&self) -> &Labels;
-    /// Reports whether a task of the service is on the node; `None` if that is not known here, and
-    /// then it is no hindrance.
+    /// Whether the node runs a task of the service. `None` means unknown, which satisfies the
+    /// constraint.
     fn runs(&self, service: &str) -> Option<bool>;
 }
 
@@ -149,7 +148,7 @@ impl Constraint {
         self.any.iter().any(|comparison| comparison.matches(node))
     }
 
-    /// It is about other services.
+    /// `true` if the constraint depends on where other services run.
     #[must_use]
     pub fn is_about_services(&self) -> bool {
         self.any.iter().any(|comparison| comparison.key == ConstraintKey::Service)
@@ -183,7 +182,7 @@ impl Comparison {
         Ok(Self { key, operator, value: value.to_owned() })
     }
 
-    /// A missing label is the empty text, and neither more nor less than anything.
+    /// A missing label counts as the empty string, and fails every ordering comparison.
     fn matches(&self, node: &impl Matchable) -> bool {
         let found = match &self.key {
             ConstraintKey::NodeId => node.id_text().eq_ignore_ascii_case(&self.value),

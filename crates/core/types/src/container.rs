@@ -1,8 +1,5 @@
-//! What a user wants of a service's containers.
-//!
-//! Owns: every field of one, in docker's JSON.
-//! Does not know: how a container is made; what is wrong with a field, see `check`.
-//! Invariant: an empty field means what it means to docker's users.
+//! The container spec of a service, in Docker's JSON form. Empty fields mean what they mean in
+//! Docker.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +50,7 @@ pub struct ContainerSpec {
     pub tty: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub open_stdin: bool,
-    /// A small first process reaps what the program leaves behind.
+    /// Runs a small init process that reaps zombies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub init: Option<bool>,
     #[serde(skip_serializing_if = "is_default")]
@@ -79,7 +76,7 @@ pub struct ContainerSpec {
     pub privileges: Option<Privileges>,
     #[serde(skip_serializing_if = "is_default")]
     pub isolation: String,
-    /// Options of `docker run` that docker's services never got.
+    /// Options of `docker run` that Docker's services never got.
     #[serde(rename = "HostConfig", skip_serializing_if = "is_default")]
     pub host: HostOptions,
     /// Never shown.
@@ -99,7 +96,7 @@ impl ContainerSpec {
     }
 }
 
-/// A text that is never printed.
+/// A string that is never printed.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secret(pub String);
 
@@ -109,20 +106,20 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// Something that a container sees in its file tree.
+/// A mount in a container's file system.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Mount {
     #[serde(rename = "Type")]
     pub kind: MountKind,
-    /// A path of the node, or a volume's name; none makes a volume of the task's own.
+    /// A host path or a volume name. If empty, the task gets an anonymous volume.
     #[serde(skip_serializing_if = "is_default")]
     pub source: String,
     #[serde(skip_serializing_if = "is_default")]
     pub target: String,
     #[serde(skip_serializing_if = "is_default")]
     pub read_only: bool,
-    /// Of desktop systems: kept and without effect, as docker's.
+    /// For Docker Desktop. As in Docker, it is stored but has no effect.
     #[serde(skip_serializing_if = "is_default")]
     pub consistency: String,
     #[serde(rename = "BindOptions", skip_serializing_if = "Option::is_none")]
@@ -147,7 +144,7 @@ pub enum MountKind {
 impl MountKind {
     pub const ALL: [Self; 4] = [Self::Bind, Self::Volume, Self::Tmpfs, Self::Image];
 
-    /// Docker's word.
+    /// Docker's name for it.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -158,7 +155,7 @@ impl MountKind {
         }
     }
 
-    /// The empty word is docker's default.
+    /// An empty name selects Docker's default.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         let name = if name.is_empty() { "volume" } else { name };
@@ -172,16 +169,16 @@ pub struct BindOptions {
     /// `rprivate`, the default, `private`, `rshared`, `shared`, `rslave` or `slave`.
     #[serde(skip_serializing_if = "is_default")]
     pub propagation: String,
-    /// Without what is mounted below the source.
+    /// Leaves out the mounts below the source.
     #[serde(skip_serializing_if = "is_default")]
     pub non_recursive: bool,
     /// Make the source when the node does not have it.
     #[serde(skip_serializing_if = "is_default")]
     pub create_mountpoint: bool,
-    /// Of a read-only one: what is mounted below the source stays writable.
+    /// For a read-only mount: mounts below the source stay writable.
     #[serde(skip_serializing_if = "is_default")]
     pub read_only_non_recursive: bool,
-    /// Of a read-only one: refused where the kernel leaves what is below writable.
+    /// For a read-only mount: fails if the kernel can't make the mounts below it read-only too.
     #[serde(skip_serializing_if = "is_default")]
     pub read_only_force_recursive: bool,
 }
@@ -189,14 +186,14 @@ pub struct BindOptions {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct VolumeOptions {
-    /// An empty volume is not filled with what the image has there.
+    /// Doesn't copy the image's files into an empty volume.
     #[serde(skip_serializing_if = "is_default")]
     pub no_copy: bool,
     #[serde(skip_serializing_if = "is_default")]
     pub labels: Labels,
     #[serde(rename = "DriverConfig", skip_serializing_if = "Option::is_none")]
     pub driver: Option<VolumeDriver>,
-    /// Only this folder of the volume.
+    /// Mounts only this directory of the volume.
     #[serde(skip_serializing_if = "is_default")]
     pub subpath: String,
 }
@@ -231,11 +228,12 @@ pub struct TmpfsOptions {
     pub options: Vec<Vec<String>>,
 }
 
-/// How to find out whether a container works.
+/// How to check whether a container is healthy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Healthcheck {
-    /// Empty: the image's. `NONE`; or `CMD` and a program; or `CMD-SHELL` and a line for a shell.
+    /// `NONE`, `CMD` with a command, or `CMD-SHELL` with a shell line. If empty, the image's check
+    /// applies.
     #[serde(skip_serializing_if = "is_default")]
     pub test: Vec<String>,
     #[serde(with = "json::short_nanos", skip_serializing_if = "is_default")]
@@ -253,7 +251,7 @@ pub struct Healthcheck {
 }
 
 impl Healthcheck {
-    /// All its lengths of time.
+    /// All its durations.
     pub fn lengths(&mut self) -> [&mut Nanos; 4] {
         [&mut self.interval, &mut self.timeout, &mut self.start_period, &mut self.start_interval]
     }
@@ -280,7 +278,7 @@ pub struct FileReference {
     pub uid: String,
     pub gid: String,
     pub mode: u32,
-    /// New content is written into running containers; else their tasks are replaced.
+    /// Whether new content is written into running containers. Otherwise their tasks are replaced.
     pub in_place: bool,
 }
 
@@ -298,9 +296,9 @@ pub struct Privileges {
     pub selinux: Selinux,
     /// `default` or nothing, `unconfined` or `custom`.
     pub seccomp_mode: String,
-    /// In docker's JSON.
+    /// In Docker's JSON.
     pub seccomp_profile: Vec<u8>,
-    /// `default` or nothing, `disabled`; or `custom`, which docker's services do not have.
+    /// `default` or nothing, `disabled`; or `custom`, which Docker's services do not have.
     pub apparmor_mode: String,
     pub apparmor_profile: String,
     pub no_new_privileges: bool,
@@ -321,7 +319,7 @@ pub struct Selinux {
     pub level: String,
 }
 
-/// The names are those of docker's `HostConfig`.
+/// The names are those of Docker's `HostConfig`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct HostOptions {
@@ -350,7 +348,7 @@ pub struct HostOptions {
     pub cpuset_cpus: String,
     #[serde(skip_serializing_if = "is_default")]
     pub cpuset_mems: String,
-    /// Relative weight among containers that want more than there is; zero: 1024.
+    /// The relative CPU weight under contention. Zero means 1024.
     #[serde(skip_serializing_if = "is_default")]
     pub cpu_shares: u64,
     /// `size`: bytes that the container may write to its own layer.
@@ -359,10 +357,7 @@ pub struct HostOptions {
 }
 
 impl HostOptions {
-    /// Bytes that the container may write to its own layer; `None`: no limit.
-    ///
-    /// # Errors
-    /// When it is no size.
+    /// The size limit of the container's writable layer, if any. Fails if the option is not a size.
     pub fn layer_size(&self) -> Result<Option<u64>, Fault> {
         let Some(text) = self.storage_opt.get("size") else { return Ok(None) };
         match parse_size(text) {
@@ -380,6 +375,6 @@ impl HostOptions {
 pub struct DeviceMapping {
     pub path_on_host: String,
     pub path_in_container: String,
-    /// Of `r`, `w` and `m`.
+    /// A combination of `r`, `w` and `m`.
     pub cgroup_permissions: String,
 }

@@ -1,7 +1,6 @@
-//! Ids of containers, as docker's clients see them.
+//! Maps task IDs to the 64-digit container IDs that Docker's clients expect, and back.
 //!
-//! Owns: the way from a task to the id of its container, and back. Does not know: containers.
-//! Invariant: an id has 64 digits, and any manager finds the task by it.
+//! The mapping is reversible, so any manager can find the task from a container ID.
 
 use base::Id;
 
@@ -13,7 +12,8 @@ pub fn container_id(task: TaskId) -> String {
     format!("{0:032x}{0:032x}", task.0.as_u128())
 }
 
-/// The same by a node's own name for the container, which is the task's where it has one.
+/// Like [`container_id`], from the node's internal name for the container. That is the task ID if
+/// there is a task.
 #[must_use]
 pub fn container_id_of(name: &str) -> String {
     name.parse().map_or_else(|_| name.to_owned(), container_id)
@@ -22,14 +22,15 @@ pub fn container_id_of(name: &str) -> String {
 /// The id of a container's endpoint on a network, by a node's own name for the container.
 #[must_use]
 pub fn endpoint_id(name: &str, network: NetworkId) -> String {
-    // An odd factor loses nothing, and makes the short form differ from the container's.
+    // Multiplying by an odd factor is reversible, and makes the short ID differ from the
+    // container's.
     const FACTOR: u128 = 0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835;
     let container = name.parse::<TaskId>().map_or(0, |task| task.0.as_u128());
     let first = (container ^ network.0.as_u128()).wrapping_mul(FACTOR);
     format!("{first:032x}{:032x}", container.wrapping_mul(FACTOR))
 }
 
-/// The task whose container has this id, or one that begins so.
+/// Returns the task for a container ID or a prefix of one.
 #[must_use]
 pub fn task_of_container(id: &str) -> Option<TaskId> {
     let digits =

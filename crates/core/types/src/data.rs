@@ -1,14 +1,12 @@
-//! Secrets and configs: small files that the cluster keeps for its services.
+//! Secrets and configs: small files that the cluster stores for its services.
 //!
-//! Owns: both, which differ in who may read them and in their largest size.
-//! Does not know: how they come to a container.
-//! Invariant: the content is never printed, and a secret's is never shown.
+//! They differ only in their size limit and in who may read them. The content is never logged, and
+//! the API never returns a secret's content.
 
 use std::fmt::{Debug, Formatter};
 
 use crate::{DataId, Labels, Meta};
 
-/// Which of the two it is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DataKind {
     Secret = 1,
@@ -16,7 +14,7 @@ pub enum DataKind {
 }
 
 impl DataKind {
-    /// Docker's word.
+    /// Docker's name for it.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -38,7 +36,7 @@ pub struct DataFile {
 }
 
 impl DataFile {
-    /// The content is as it was at this Raft index, or for longer.
+    /// The content has not changed since this Raft index.
     #[must_use]
     pub fn content_since(&self) -> u64 {
         match self.content_version {
@@ -57,7 +55,7 @@ pub struct DataSpec {
     pub template: String,
 }
 
-/// Bytes that are never printed, and overwritten when they are not needed any more.
+/// Bytes that are never printed, and are zeroed when dropped.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct DataContent(pub Vec<u8>);
 
@@ -70,7 +68,7 @@ impl Debug for DataContent {
 impl Drop for DataContent {
     fn drop(&mut self) {
         self.0.fill(0);
-        // The compiler must not leave it out because nobody reads the bytes again.
+        // Keeps the compiler from optimizing away the zeroing.
         std::hint::black_box(&self.0);
     }
 }

@@ -1,8 +1,6 @@
-//! Devices of a node that a container asks for by name.
+//! Resolves a container's device requests, such as GPUs, against the devices of a node.
 //!
-//! Owns: what a request means on a node with certain devices.
-//! Does not know: files, drivers. Invariant: managers and nodes come to the same answer, as both
-//! ask here.
+//! The scheduler and the node both use this code, so they always agree.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::Fault;
 use crate::json::is_default;
 
-/// Devices by name, such as `nvidia.com/gpu=0`, or a number of graphics cards.
+/// A request for named devices, such as `nvidia.com/gpu=0`, or for a number of GPUs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct DeviceRequest {
@@ -28,7 +26,7 @@ pub struct DeviceRequest {
 }
 
 impl DeviceRequest {
-    /// The names of those that it means among the devices of a node, or what is not there.
+    /// Returns the names of the matching devices among `known`, or says what is missing.
     pub fn devices<'a>(&self, known: impl Iterator<Item = &'a str>) -> Result<Vec<String>, String> {
         // By vendor and class: the names in it.
         let mut kinds: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -59,7 +57,7 @@ impl DeviceRequest {
         self.driver == "cdi" || self.device_ids.iter().any(|id| id.contains('='))
     }
 
-    /// Those of one vendor; `None` when they do not do.
+    /// Picks from one vendor's devices. Returns `None` if they don't satisfy the request.
     fn pick<'a>(&'a self, names: &[&'a str]) -> Option<Vec<&'a str>> {
         if !self.device_ids.is_empty() {
             let wanted: Vec<&str> = self.device_ids.iter().map(String::as_str).collect();
@@ -82,7 +80,7 @@ impl DeviceRequest {
         }
     }
 
-    /// In the words of a user.
+    /// Describes the request for an error message.
     fn wanted(&self) -> String {
         match self.count {
             _ if !self.device_ids.is_empty() => format!("gpu={}", self.device_ids.join(",")),
@@ -110,7 +108,7 @@ impl DeviceRequest {
                 None => Ok(()),
             };
         }
-        // Such as what of a card a program uses: its driver's files say that here.
+        // Capabilities that select features of a GPU are left to the driver's files.
         let mut asked = self.capabilities.iter().flatten();
         match self.capabilities.is_empty() || asked.any(|one| one == "gpu") {
             true => Ok(()),

@@ -1,14 +1,9 @@
-//! Lengths of time as people write them.
-//!
-//! Owns: Go's grammar, `1h30m` and the like, which docker has.
-//! Does not know: what is timed. Invariant: what is refused is quoted, with what would be right.
+//! Parses and formats durations in Go's syntax, such as `1h30m`, which Docker uses.
 
 use base::Millis;
 
-/// `1h30m`, `1.5s`, `300ms`, to whole milliseconds.
-///
-/// # Errors
-/// When it is no length of time, or one that is shorter than a millisecond.
+/// Parses `1h30m`, `1.5s` or `300ms` into whole milliseconds. Non-zero durations below a
+/// millisecond are rejected.
 pub fn parse_duration(text: &str) -> Result<Millis, String> {
     let wrong = || format!("`{text}` is not a duration: write for example 30s, 5m or 1h30m");
     if text == "0" {
@@ -34,7 +29,7 @@ pub fn parse_duration(text: &str) -> Result<Millis, String> {
     u64::try_from(nanos / MILLION).map(Millis).map_err(|_| format!("`{text}` is too long"))
 }
 
-/// Go's text of a duration: `1h30m0s`, `500ms`, `0s`.
+/// Formats a duration as Go does: `1h30m0s`, `500ms`, `0s`.
 #[must_use]
 pub fn go_duration(length: Millis) -> String {
     let (seconds, millis) = (length.0 / 1_000, length.0 % 1_000);
@@ -69,7 +64,7 @@ pub fn parse_decimal(text: &str) -> Option<(u64, u64)> {
 
 const BILLION: u128 = 1_000_000_000;
 const MILLION: u128 = 1_000_000;
-/// Go's units in nanoseconds; those that begin like another one stand before it.
+/// Go's units in nanoseconds. `ms` must come before its prefix `m`.
 const UNITS: &[(&str, u128)] = &[
     ("ns", 1),
     ("us", 1_000),

@@ -1,8 +1,7 @@
-//! Encrypted networks: what nodes and managers know of a node's end of the tunnel.
+//! The WireGuard state of encrypted networks that nodes and managers exchange: public keys, their
+//! generations and ports.
 //!
-//! Owns: public keys and their generations, which of two ports a generation has.
-//! Does not know: private keys; who encrypts, and how.
-//! Invariant: generations that are in use at one time differ by one, so that each has a port.
+//! At most two consecutive key generations are in use at a time, so each can have its own UDP port.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug, Formatter};
@@ -28,7 +27,7 @@ impl Debug for NetworkKey {
     }
 }
 
-/// Keys by generation. There are two while they are changed.
+/// Keys by generation. There are two during a rotation.
 pub type NetworkKeys = BTreeMap<u32, NetworkKey>;
 
 /// WireGuard implementation that a node uses; the bytes between nodes are the same.
@@ -36,7 +35,7 @@ pub type NetworkKeys = BTreeMap<u32, NetworkKey>;
 pub enum EncryptionBackend {
     /// The kernel's WireGuard.
     Kernel = 1,
-    /// A process of ours: the kernel has none, or is not to be used.
+    /// Shoal's own implementation, used if the kernel has none or it is disabled.
     #[default]
     UserSpace = 2,
 }
@@ -56,26 +55,26 @@ impl EncryptionBackend {
     }
 }
 
-/// Report of a node about its end of encrypted networks.
+/// A node's report on its WireGuard state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeEncryption {
     pub backend: EncryptionBackend,
-    /// Those that it listens with.
+    /// The keys that it listens with.
     pub keys: NetworkKeys,
     /// The newest generation that it sends with to every peer; zero: it has none.
     pub sends_with: u32,
-    /// The link of its data path cuts UDP by itself, which makes sending cheaper.
+    /// Its data path link supports UDP segmentation offload, which makes sending cheaper.
     pub udp_segmentation: bool,
 }
 
-/// Settings that a node is sent for its own end of encrypted networks.
+/// The WireGuard settings that the managers send to a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnEncryption {
-    /// The one that it should have a key of, and send with as soon as its peers have.
+    /// The generation that it should have a key for, and send with once its peers have theirs.
     pub generation: u32,
     /// UDP ports of the whole cluster.
     pub ports: [u16; 2],
-    /// Addresses are translated between this node and the others.
+    /// Set if there is NAT between this node and the others.
     pub keepalive: bool,
 }
 
@@ -85,7 +84,7 @@ impl Default for OwnEncryption {
     }
 }
 
-/// Keys of a peer's end of encrypted networks, as a node is sent them.
+/// A peer's WireGuard keys, as sent to a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerEncryption {
     pub keys: NetworkKeys,

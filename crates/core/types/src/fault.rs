@@ -1,12 +1,11 @@
-//! The one error type that reaches a user.
+//! The error type that reaches users.
 //!
-//! Owns: the closed list of codes and the error's four parts.
-//! Does not know: gRPC, HTTP, exit codes; the border maps them by one table.
-//! Invariant: a fault about input names the field and says what would be right.
+//! The API and the CLI map its code to gRPC, HTTP and exit codes. An error about input names the
+//! field and says what is allowed.
 
 use std::fmt::{self, Display, Formatter};
 
-/// Kind of an error; the border maps it to gRPC, HTTP and exit codes.
+/// The kind of a [`Fault`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ErrorCode {
     /// Correct the named field.

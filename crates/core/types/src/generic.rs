@@ -1,7 +1,7 @@
-//! Resources that only the administrators of a node know, such as graphics cards or licences.
+//! User-defined node resources such as GPUs or licences, in the syntax of Docker's
+//! `node-generic-resources`.
 //!
-//! Owns: their form in a node's configuration, docker's `node-generic-resources`.
-//! Does not know: who uses them. Invariant: a kind either has names or is counted.
+//! Each kind is either a list of names or a plain count.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,13 @@ use crate::Claims;
 /// Generic resources of one node, by kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GenericResources {
-    /// Of every kind; where there are names, how many.
+    /// The count of every kind, including named ones.
     pub counts: BTreeMap<String, u64>,
     pub named: Claims,
 }
 
 impl GenericResources {
-    /// `gpu=UUID` for each that has a name, `ssd=4` for a number.
+    /// Parses `gpu=UUID` for named resources and `ssd=4` for counted ones.
     ///
     /// # Errors
     /// Says which entry is wrong, and what would be right.

@@ -1,11 +1,11 @@
-//! A standalone container on attachable networks of the cluster.
+//! The managers' record of a standalone container that is attached to cluster networks.
 //!
-//! Owns: the record that the managers keep of it. Does not know: the container, which is its
-//! node's alone. Invariant: a guest is on at least one network, and its id is no task's.
+//! The container itself is known only to its node. An external endpoint is on at least one network,
+//! and its ID never equals a task's.
 
 use crate::{Attachment, Connection, NetworkId, NodeId, TaskId};
 
-/// Addresses and names of a standalone container on networks of the cluster.
+/// The addresses and DNS names of a standalone container on cluster networks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Guest {
     pub id: TaskId,
@@ -33,8 +33,8 @@ impl Guest {
     }
 }
 
-/// `true` for a text that can be served as a name of a container. Docker takes more than DNS
-/// names here, such as underscores and long labels.
+/// `true` if DNS can serve this container name. Docker allows more than DNS does, such as
+/// underscores and long labels.
 #[must_use]
 pub fn is_servable_name(name: &str) -> bool {
     (1..=255).contains(&name.len()) && !name.chars().any(|c| c.is_whitespace() || c.is_control())

@@ -1,6 +1,5 @@
-//! One identity type per noun, so that a task cannot be passed for a node.
-//!
-//! Owns: the typed identities. Invariant: each is exactly a [`base::Id`], same text, same bytes.
+//! A distinct ID type for each kind of object, so that a task ID can't be passed as a node ID. Each
+//! wraps a [`base::Id`] and has the same text and bytes.
 
 use std::fmt::{self, Debug, Display, Formatter};
 use std::str::FromStr;
@@ -80,8 +79,8 @@ typed_id!(/// Identity of a volume of the cluster; a name that is used again get
     VolumeId);
 
 impl NetworkId {
-    /// The predefined networks that every node has: the host's own, none at all, and the node's
-    /// default bridge. They are no objects of the store.
+    /// The predefined networks of every node: `host`, `none` and `bridge`. They are not in the
+    /// store.
     pub const HOST: Self = Self::predefined(1);
     pub const NONE: Self = Self::predefined(2);
     pub const BRIDGE: Self = Self::predefined(3);

@@ -1,8 +1,6 @@
-//! Names of images.
+//! Parses image references with Docker's grammar and defaults (`docker.io`, `library/`, `latest`).
 //!
-//! Owns: docker's grammar of references and its defaults (`docker.io`, `library/`, `latest`).
-//! Does not know: which images exist, or identities of images without a name.
-//! Invariant: two spellings of one name are equal once parsed.
+//! Different spellings of the same reference are equal once parsed.
 
 use std::fmt;
 
@@ -15,14 +13,14 @@ pub struct ImageName {
     pub registry: String,
     /// `library/nginx`.
     pub path: String,
-    /// `latest` when neither tag nor digest was given. `None` beside a digest: a digest says it
-    /// all, and a tag that stands with one is only a comment.
+    /// `latest` if neither a tag nor a digest was given. `None` with a digest, which identifies the
+    /// image by itself.
     pub tag: Option<String>,
     pub digest: Option<String>,
 }
 
 impl ImageName {
-    /// Understands `[registry/]name[:tag][@digest]`.
+    /// Parses `[registry/]name[:tag][@digest]`.
     ///
     /// # Errors
     /// Names the field `image` and says what would be right.
@@ -87,7 +85,7 @@ impl ImageName {
         format!("{}/{}", self.registry, self.path)
     }
 
-    /// `repository:tag`, the form in which nodes keep names; `None` of a name with a digest.
+    /// `repository:tag`, the form that nodes store. `None` if the reference has a digest.
     #[must_use]
     pub fn tagged(&self) -> Option<String> {
         self.tag.as_ref().map(|tag| format!("{}:{tag}", self.repository()))

@@ -1,10 +1,8 @@
-//! Docker's JSON of what users write.
+//! Serde adapters between the spec types and Docker's JSON: durations in nanoseconds, enums by
+//! name, and lists that are maps in Shoal.
 //!
-//! Owns: the words and shapes of single fields: durations in nanoseconds, enums by name, lists that
-//! are maps here.
-//! Does not know: HTTP, or objects that only the daemon writes.
-//! Invariant: what was read is written in the same way, so that tools which compare find no change.
-//! Records on disk have another form and never come here.
+//! A spec is written back as it was read, so that tools which compare specs see no change. The
+//! on-disk format is separate, in `wire`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -21,12 +19,12 @@ use crate::{
     UpdateOrder,
 };
 
-/// Such fields are left out, as docker's.
+/// Docker omits fields that have their default value.
 pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// A word for each value; an unknown one is refused with those that there are.
+/// Serializes enums by name. The error for an unknown name lists the valid ones.
 macro_rules! by_name {
     ($($kind:ty: $what:literal, $known:literal;)+) => {$(
         impl Serialize for $kind {
@@ -80,7 +78,7 @@ pub(crate) mod nanos {
     }
 }
 
-/// The same where nothing is something else than zero.
+/// Like `nanos`, for fields where absent differs from zero.
 pub(crate) mod nanos_given {
     use super::{Deserialize, Deserializer, Millis, Nanos, Serialize, Serializer, nanos};
 
@@ -279,7 +277,7 @@ impl TryFrom<Privileges> for crate::Privileges {
     }
 }
 
-/// Lines of `/etc/hosts`: docker writes the address first.
+/// Lines of `/etc/hosts`: Docker writes the address first.
 pub(crate) mod hosts {
     use super::{Deserialize, Deserializer, Error, Serializer};
 
@@ -344,7 +342,7 @@ pub(crate) mod preferences {
     }
 }
 
-/// Counted things that docker has no name for, such as `gpu`.
+/// Counted things that Docker has no name for, such as `gpu`.
 pub(crate) mod generic_resources {
     use super::{BTreeMap, Deserialize, Deserializer, Serialize, Serializer};
 
@@ -396,7 +394,7 @@ pub(crate) mod generic_resources {
     }
 }
 
-/// A service's mode: one field for each, of which one is there.
+/// A service mode as Docker writes it: one field per mode, of which one is set.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(crate) struct Modes {

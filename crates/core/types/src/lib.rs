@@ -1,8 +1,8 @@
-//! The nouns of Shoal, valid by construction, and every limit.
+//! The domain model: services, tasks, nodes, networks, volumes and the cluster, with their specs,
+//! validation and limits.
 //!
-//! Owns: services, tasks, nodes, the cluster, their specs and the checks of user input.
-//! Does not know: storage, wire formats, or who decides what about them.
-//! Invariant: a spec that passed [`ServiceSpec::check`] needs no second check anywhere.
+//! Storage and wire formats live in `wire`. A spec that has passed [`ServiceSpec::check`] needs no
+//! further validation.
 
 mod absent;
 mod caller;
@@ -114,7 +114,7 @@ pub use volume_job::{
 };
 pub use volume_policy::{BackupKeep, BackupPolicy, VolumePolicy};
 
-/// When an object was made and last changed.
+/// An object's creation time, last change and versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Meta {
     pub created: base::Timestamp,
@@ -128,7 +128,7 @@ pub struct Meta {
 /// Labels, sorted by key.
 pub type Labels = std::collections::BTreeMap<String, String>;
 
-/// `true` if `labels` hold every wanted pair; an empty value wants only the key.
+/// `true` if `labels` contains every wanted pair. An empty wanted value matches any value.
 #[must_use]
 pub fn has_labels(labels: &Labels, wanted: &Labels) -> bool {
     wanted

@@ -1,6 +1,6 @@
-//! Every limit of the domain, with its reason.
+//! Limits and defaults of the domain model, each with its reason.
 //!
-//! Owns: numbers only. Invariant: what exceeds one is refused where it enters, with the field.
+//! Input that exceeds a limit is rejected where it enters, with an error that names the field.
 
 use base::Millis;
 
@@ -12,7 +12,7 @@ pub const REPLICAS_MAX: u64 = 1_000_000;
 pub const SERVICES_MAX: usize = 200_000;
 /// Tasks of one cluster: the design figure, with history.
 pub const TASKS_MAX: usize = 4_000_000;
-/// Nodes of one cluster: the design figure of 10,000, and room.
+/// Nodes of one cluster: the design figure of 10,000, plus headroom.
 pub const NODES_MAX: usize = 20_000;
 /// Labels of one object, and bytes of all their keys and values together.
 pub const LABELS_MAX: usize = 1_000;
@@ -23,11 +23,11 @@ pub const LIST_ENTRIES_MAX: usize = 4_096;
 pub const TEXT_BYTES_MAX: usize = 128 * 1024;
 /// Bytes of a whole service spec: small enough for one log entry.
 pub const SPEC_BYTES_MAX: usize = 1024 * 1024;
-/// Smallest CPU limit: a thousandth of a core, as docker's.
+/// Smallest CPU limit: a thousandth of a core, as Docker's.
 pub const CPU_NANOS_MIN: u64 = 1_000_000;
 /// Smallest limit of a container's own layer: a file system counts in blocks.
 pub const LAYER_BYTES_MIN: u64 = 1024 * 1024;
-/// Smallest memory limit, as docker's.
+/// Smallest memory limit, as Docker's.
 pub const MEMORY_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// Largest duration of a spec: a year. Longer ones are mistakes, and sums stay far from overflow.
 pub const DURATION_MAX: Millis = Millis::from_secs(365 * 86_400);
@@ -37,36 +37,36 @@ pub const CERTIFICATE_EXPIRY_MAX: Millis = Millis::from_secs(10 * 365 * 86_400);
 /// Dispatcher heartbeat: shorter costs managers, longer delays every repair.
 pub const HEARTBEAT_MIN: Millis = Millis(500);
 pub const HEARTBEAT_MAX: Millis = Millis::from_secs(300);
-/// A node beats at least this often, whatever the heartbeat, so that it can be suspected in time.
+/// Nodes send a heartbeat at least this often, whatever is configured, so that they can be
+/// suspected in time.
 pub const BEAT_PERIOD_MAX: Millis = Millis::from_secs(1);
 /// Silence after which a node is suspected: its tasks get no new connections, as long as others
 /// can take them.
 pub const SUSPICION_PERIOD: Millis = Millis::from_secs(3);
-/// A stop is held back at most this long for nodes that still send to the task. Suspected ones are
-/// not waited for, so that only nodes that are alive and overloaded come near it.
+/// The longest that a stop is delayed for nodes that still route to the task. Suspected nodes are
+/// not waited for, so only live but overloaded nodes get near it.
 pub const DEPARTURE_WAIT_MAX: Millis = Millis::from_secs(10);
-/// Open connections of a task that leaves are waited for at most this long.
+/// The longest wait for a stopping task's open connections.
 pub const DRAIN_LIMIT_DEFAULT: Millis = Millis::from_secs(5);
-/// Seconds for which an address of a task may be kept by who asked for its name.
+/// The TTL, in seconds, of DNS records for tasks.
 pub const TASK_NAME_TTL: Millis = Millis::from_secs(1);
-/// Older snapshots of the managers' state that each of them keeps: more fill its disk.
+/// Old Raft snapshots that a manager may keep. More would fill its disk.
 pub const SNAPSHOTS_KEPT_MAX: u64 = 100;
 /// Task history per slot: more makes every list slow.
 pub const TASK_HISTORY_MAX: i64 = 1_000;
 /// Text of a task's error or message that goes through the store.
 pub const STATUS_TEXT_BYTES_MAX: usize = 1_024;
-/// Bad paths to other nodes that a node reports; more of them say nothing else.
+/// Broken paths that a node reports. More would add no information.
 pub const BAD_PATHS_MAX: usize = 32;
-/// Texts, and addresses, that a node says of one network when it is checked.
+/// Messages and addresses that a node returns for one network check.
 pub const CHECK_TEXTS_MAX: usize = 32;
-/// Paths that a node says of one network: one to each other node.
+/// Paths that a node returns for one network check: one per peer.
 pub const CHECK_PATHS_MAX: usize = NODES_MAX;
 /// Causes of drops that a node names for a peer.
 pub const TUNNEL_DROPS_MAX: usize = 32;
 /// Bytes of the name of one.
 pub const TUNNEL_DROP_BYTES_MAX: usize = 64;
-/// Of the nodes that are watched, at most one in so many may be suspected: more are a sign of
-/// trouble at the end of the one who watches.
+/// At most one in this many nodes may be suspected. More suggest a problem on the leader's side.
 pub const SUSPECTS_ONE_IN: usize = 3;
 /// Images that a node reports; more are left out, which only costs a preference.
 pub const REPORTED_IMAGES_MAX: usize = 1_000;
@@ -80,7 +80,7 @@ pub const IMAGES_PER_WORKER_MAX: usize = 1_000;
 pub const IMAGE_TRUST_LEVEL: u32 = 4;
 /// The first format level that records a volume's loss guard and the state of its backups.
 pub const VOLUME_SAFETY_LEVEL: u32 = 4;
-/// Nodes that keep an image which no registry has: it outlives the loss of one.
+/// Nodes that keep a copy of an image that is in no registry, so that it survives the loss of one.
 pub const IMAGE_KEEPERS: usize = 2;
 /// The first format level whose nodes send data to each other.
 pub const PEERS_LEVEL: u32 = 3;
@@ -89,9 +89,10 @@ pub const REPORTED_VOLUMES_MAX: usize = 10_000;
 /// Volumes of one node that get replication or backups while no service mounts them. Each is a
 /// record in Raft that the node alone asks for.
 pub const UNUSED_VOLUMES_PER_NODE_MAX: usize = 1_000;
-/// After a restore no task is made or ended for so long, unless all workers have come.
+/// After a restore, no task is created or stopped for this long, unless all workers have reported.
 pub const SETTLING: Millis = Millis::from_secs(60);
-/// A worker counts as down so long after a restore: somebody may have to give it the new address.
+/// After a restore, a worker counts as down only after this long, since someone may have to give it
+/// the new address.
 pub const REJOIN_GRACE: Millis = Millis::from_secs(600);
 /// How long after a restore the managers believe nodes that know more than the backup file: they
 /// admit nodes that joined later, adopt their tasks, and follow volumes that have moved.
@@ -104,16 +105,16 @@ pub const REPORTED_DEVICES_MAX: usize = 1_000;
 pub const TALLY_TIMES_MAX: usize = 100;
 /// Longest delay between restarts of a slot that keeps failing.
 pub const RESTART_BACKOFF_MAX: Millis = Millis::from_secs(300);
-/// How long a removed node's certificate stays refused.
+/// How long a removed node's certificate stays revoked.
 pub const REMOVED_NODE_MEMORY: Millis = Millis::from_secs(10 * 365 * 86_400);
 
 /// Networks of one cluster: ten times the design figure of 1,000.
 pub const NETWORKS_MAX: usize = 10_000;
-/// Networks that one node has for itself: each is a link of the host.
+/// Local networks of one node. Each is a link on the host.
 pub const LOCAL_NETWORKS_MAX: usize = 1_000;
 /// Networks that one container is on, those connected later included.
 pub const NETWORKS_PER_CONTAINER_MAX: usize = 128;
-/// Standalone containers of one node on networks of the cluster: as many as it has addresses for.
+/// Standalone containers of one node on cluster networks: as many as it has addresses for.
 pub const GUESTS_PER_NODE_MAX: usize = 4_096;
 /// Names and aliases of a standalone container on all of its networks: every peer is told them.
 pub const NAMES_PER_CONTAINER_MAX: usize = 1_024;
@@ -121,11 +122,11 @@ pub const NAMES_PER_CONTAINER_MAX: usize = 1_024;
 pub const NETWORKS_PER_SERVICE_MAX: usize = 64;
 /// Ports of one service; a range counts each of its ports.
 pub const PORTS_PER_SERVICE_MAX: usize = 4_096;
-/// Subnets of one network: what one that keeps growing may come to.
+/// Subnets of one network, which limits how far it can grow.
 pub const SUBNETS_PER_NETWORK_MAX: usize = 256;
 /// Fixed addresses of one service on one network.
 pub const FIXED_ADDRESSES_MAX: usize = 4_096;
-/// Ports that a node names as held by others; the words of its condition say less.
+/// Ports that a node lists as in use by other processes. The condition's message names fewer.
 pub const CONDITION_PORTS_MAX: usize = 256;
 /// Host routes that a node reports; further ones are left out, the widest stay.
 pub const REPORTED_ROUTES_MAX: usize = 512;
@@ -133,29 +134,30 @@ pub const REPORTED_ROUTES_MAX: usize = 512;
 pub const MTU_MIN: u32 = 576;
 pub const MTU_V6_MIN: u32 = 1_280;
 pub const MTU_MAX: u32 = 65_535;
-/// VXLAN network identifiers that are given out: docker's begin there; 24 bits.
+/// The range of allocated VNIs, which are 24 bits wide. It starts where Docker's does.
 pub const VNI_MIN: u32 = 4_096;
 pub const VNI_MAX: u32 = (1 << 24) - 1;
-/// Dynamic ports of the mesh, as docker's.
+/// Dynamic ports of the mesh, as Docker's.
 pub const MESH_PORT_MIN: u16 = 30_000;
 pub const MESH_PORT_MAX: u16 = 32_767;
-/// An address, a dynamic port or a VXLAN network identifier is not given out again for this long
-/// after it was freed: names and flows that still point to it must not reach somebody else.
+/// A freed address, dynamic port or VNI is not reused for this long, so that stale DNS records and
+/// flows can't reach a new owner.
 pub const REST_PERIOD: Millis = Millis::from_secs(60);
-/// The rest of an address where no other is left and the network cannot grow: several times as long
-/// as names live. Nodes that are behind prolong it as ever.
+/// The quarantine of an address when no other is free and the network can't grow. It is several
+/// times the DNS TTL. Lagging nodes extend it as usual.
 pub const REST_MIN: Millis = Millis::from_secs(10);
 
-/// Pools that subnets of networks are cut of.
+/// Address pools that subnets are allocated from.
 pub const ADDRESS_POOLS_MAX: usize = 64;
-/// A node that has not carried out for so long what it was told of its networks is marked, and
-/// while it is nothing ends its rest. A rebased wait may take twice as long: less than a rest.
+/// A node that has not applied its network map for this long is marked as behind, and no quarantine
+/// ends while it is. If the wait is restarted it may take twice as long, which is still less than a
+/// quarantine.
 pub const BEHIND_AFTER: Millis = Millis::from_secs(20);
 const _: () = assert!(2 * BEHIND_AFTER.0 < REST_PERIOD.0);
 
-/// A clock that differs more from the managers' is marked, and its manager does not lead.
+/// A node whose clock differs from the managers' by more is flagged, and can't become the leader.
 pub const CLOCK_TOLERANCE: Millis = Millis::from_secs(10);
-/// Tasks of a node that is down for this long are given up, as Swarm's.
+/// The tasks of a node that is down for this long are orphaned, as in Swarm.
 pub const NODE_ORPHAN_PERIOD: Millis = Millis::from_secs(24 * 3_600);
 
 /// Bytes that VXLAN adds to a packet, by the family of the addresses around it (RFC 7348, section
@@ -167,12 +169,12 @@ pub const VXLAN_OVERHEAD_V6: u32 = 70;
 /// both families: 20 bytes are the price for a network that goes on when nodes get IPv6 addresses.
 pub const ENCRYPTED_OVERHEAD: u32 = VXLAN_OVERHEAD_V4 + 80;
 
-// Defaults, docker's where docker has one.
-/// UDP port of VXLAN, as docker's and IANA's.
+// Defaults, Docker's where Docker has one.
+/// UDP port of VXLAN, as Docker's and IANA's.
 pub const DATA_PATH_PORT_DEFAULT: u16 = 4789;
 
-/// UDP ports of encrypted networks: below those that systems give out by themselves, assigned to
-/// nobody, and not the 51820 that other tunnels of a host have.
+/// The WireGuard ports. They are unassigned, lie below the ephemeral range, and avoid the usual
+/// 51820.
 pub const ENCRYPTION_PORTS_DEFAULT: [u16; 2] = [4793, 4794];
 
 /// Keys that a node may have at a time: an old one and a new one.
@@ -184,7 +186,7 @@ pub const UPDATE_MONITOR_DEFAULT: Millis = Millis::from_secs(5);
 pub const UPDATE_DEADLINE_DEFAULT: Millis = Millis::from_secs(600);
 /// Three heartbeats: a node that misses one of them stops nothing.
 pub const ISOLATION_STOP_MIN: Millis = Millis::from_secs(15);
-/// Less than after which the tasks of a lost node are given up: see [`NODE_ORPHAN_PERIOD`].
+/// Less than [`NODE_ORPHAN_PERIOD`], after which a lost node's tasks are orphaned.
 pub const ISOLATION_STOP_MAX: Millis = Millis::from_secs(12 * 3_600);
 /// Tasks of a drained node that nobody could replace are stopped after so long.
 pub const DRAIN_DEADLINE_DEFAULT: Millis = Millis::from_secs(600);
@@ -199,7 +201,8 @@ pub const DOWN_GRACE_DEFAULT: Millis = Millis::from_secs(15);
 /// Highest format level that this build knows.
 pub const FORMAT_LEVEL: u32 = 4;
 
-/// Secrets and configs together, and their bytes: every manager keeps all of them in memory.
+/// The total number of secrets and configs, and their total size. Every manager keeps them all in
+/// memory.
 pub const DATA_OBJECTS_MAX: usize = 10_000;
 pub const DATA_BYTES_MAX: usize = 256 * 1024 * 1024;
 

@@ -1,9 +1,7 @@
-//! A network that one node has for itself: a bridge, or a part of what a link of the host is on.
+//! A network that exists on a single node: a bridge, macvlan or ipvlan.
 //!
-//! Owns: its record, the words of its options, which address somebody may have.
-//! Does not know: the cluster; which containers are on it.
-//! Invariant: its identity is no cluster's network's, unless it is this node's part of one; the
-//! three predefined ones have theirs on every node.
+//! Its ID differs from every cluster network's, unless it is this node's instance of one. The three
+//! predefined networks have the same IDs on every node.
 
 use std::net::IpAddr;
 
@@ -12,19 +10,20 @@ use ipnet::IpNet;
 
 use crate::{Family, NetworkDriver, NetworkId, NetworkSpec, Subnet};
 
-/// A network of this node alone.
+/// A network that exists only on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalNetwork {
     pub id: NetworkId,
     pub created: Timestamp,
     pub spec: NetworkSpec,
-    /// One at most of each family; chosen when the network was made, where nobody said which.
+    /// At most one per address family. Unless specified, they are chosen when the network is
+    /// created.
     pub subnets: Vec<Subnet>,
-    /// It is a network of the cluster, of which this node has made its part.
+    /// Set if this is the node's instance of a cluster network.
     pub swarm: bool,
 }
 
-/// Docker's words for the options of networks that are one node's.
+/// Docker's option names for local networks.
 pub mod local_option {
     pub const BRIDGE_NAME: &str = "com.docker.network.bridge.name";
     pub const MASQUERADE: &str = "com.docker.network.bridge.enable_ip_masquerade";
@@ -61,7 +60,7 @@ impl LocalNetwork {
         self.spec.options.get(key).map(String::as_str)
     }
 
-    /// A switch that stands unless somebody turned it off.
+    /// Reads a boolean option that defaults to on.
     fn stands(&self, key: &str) -> bool {
         self.option(key) != Some("false")
     }
@@ -78,19 +77,19 @@ impl LocalNetwork {
         !self.spec.internal && self.stands(local_option::MASQUERADE)
     }
 
-    /// Its containers reach each other.
+    /// `true` if its containers can reach each other.
     #[must_use]
     pub fn connects_containers(&self) -> bool {
         self.stands(local_option::BETWEEN)
     }
 
-    /// The host's link that it is a part of.
+    /// The parent interface on the host.
     #[must_use]
     pub fn parent(&self) -> Option<&str> {
         self.option(local_option::PARENT)
     }
 
-    /// The mode of its driver; docker's defaults.
+    /// The mode of its driver; Docker's defaults.
     #[must_use]
     pub fn mode(&self) -> &str {
         match self.spec.driver {
@@ -116,12 +115,12 @@ impl LocalNetwork {
         self.subnets.iter().find(|subnet| subnet.family() == family)
     }
 
-    /// Addresses that are somebody else's: `--aux-address`.
+    /// Addresses reserved with `--aux-address`.
     pub fn reserved(&self) -> impl Iterator<Item = IpAddr> {
         self.spec.ipam.iter().flat_map(|pool| pool.aux.values().copied())
     }
 
-    /// `true` if a container may have the address, provided that no other has it.
+    /// `true` if the address may be given to a container, provided that it is free.
     #[must_use]
     pub fn may_hold(&self, address: IpAddr) -> bool {
         self.subnet_of(address).is_some_and(|subnet| subnet.may_hold(address))
@@ -136,8 +135,8 @@ impl LocalNetwork {
             .find(|address| self.may_hold(*address) && !taken(*address))
     }
 
-    /// Where a packet for elsewhere goes: nowhere on an internal network, and not by the first hop
-    /// where the link itself is the way (ipvlan in mode l3).
+    /// The default gateway. There is none on an internal network, or with ipvlan in l3 mode, which
+    /// routes through the link itself.
     #[must_use]
     pub fn gateway(&self, family: Family) -> Option<IpAddr> {
         let routed = self.spec.driver == NetworkDriver::Ipvlan && self.mode() != "l2";

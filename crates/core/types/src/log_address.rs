@@ -1,12 +1,8 @@
-//! Where a log driver sends what containers write.
-//!
-//! Owns: docker's forms of such addresses, with the defaults of each driver.
-//! Does not know: how a line is sent. Invariant: what is not understood is refused by the name of
-//! its option.
+//! Parses the destination addresses of log drivers, with Docker's syntax and defaults.
 
 use crate::{Fault, LogDriver};
 
-/// The other end.
+/// Where a log driver sends its lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogAddress {
     /// `host:port`.
@@ -18,7 +14,7 @@ pub enum LogAddress {
     Datagrams(String),
 }
 
-/// Drivers that send lines somewhere, besides keeping them for `logs`.
+/// Drivers that forward lines, in addition to keeping them for `logs`.
 pub const SHIPPING_DRIVERS: [&str; 4] = ["fluentd", "gelf", "journald", "syslog"];
 
 impl LogDriver {
@@ -33,10 +29,8 @@ impl LogDriver {
         (bytes.unwrap_or(crate::limits::LOG_FILE_BYTES), files.unwrap_or(crate::limits::LOG_FILES))
     }
 
-    /// `None`: the node itself keeps the lines.
-    ///
-    /// # Errors
-    /// Names the option and what would be right.
+    /// Returns `None` if the lines stay on the node. Fails with an error that names the invalid
+    /// option.
     pub fn address(&self) -> Result<Option<LogAddress>, Fault> {
         let (option, default, port) = match self.name.as_str() {
             "journald" => return Ok(Some(LogAddress::Datagrams(JOURNAL.to_owned()))),
@@ -64,7 +58,7 @@ impl LogDriver {
         };
         let path = || if rest.starts_with('/') { Ok(rest.to_owned()) } else { Err(wrong()) };
         let address = match (scheme, self.name.as_str()) {
-            // Whether it is encrypted says `is_secured`.
+            // Whether it uses TLS is reported separately.
             ("tcp", _) | ("tcp+tls", "syslog") => LogAddress::Tcp(with_port()?),
             ("udp", "syslog" | "gelf") => LogAddress::Udp(with_port()?),
             ("unix", "syslog" | "fluentd") => LogAddress::Stream(path()?),
@@ -82,7 +76,7 @@ impl LogDriver {
     }
 }
 
-/// Of systemd, where it takes entries in its own protocol.
+/// The socket for journald's native protocol.
 const JOURNAL: &str = "/run/systemd/journal/socket";
 
 #[cfg(test)]

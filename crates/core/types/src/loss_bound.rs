@@ -9,11 +9,10 @@ use base::Millis;
 
 use crate::volume_policy::WORD;
 
-/// When a primary must pause its tasks, by its own monotonic clock.
-///
-/// `synced` is the moment of the last sync that the standby confirmed, and `asked` the time at
-/// which the primary sent the last question that the standby answered. An answer allows a little
-/// more time even if syncs are late, because the standby then knows that it is behind.
+/// When a primary must pause its tasks, by its own monotonic clock. `synced` is the moment of the
+/// last sync that the standby confirmed, and `asked` is when the primary sent the last request that
+/// the standby acknowledged. An acknowledgement allows a little more time even if syncs are late,
+/// because the standby then knows that it is behind.
 #[must_use]
 pub fn pause_at(max_loss: Millis, synced: Option<Millis>, asked: Millis) -> Millis {
     let after = |start: Millis, span: Millis| Millis(start.0 + span.0 - margin(span).0);
@@ -54,7 +53,7 @@ impl Outage {
     }
 }
 
-/// Questions are a second apart, so a shorter grace would pause tasks between two answers.
+/// Requests are a second apart, so a shorter grace would pause tasks between two acknowledgements.
 fn answer_grace(max_loss: Millis) -> Millis {
     Millis((max_loss.0 / 6).max(1_700))
 }

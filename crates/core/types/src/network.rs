@@ -1,8 +1,7 @@
-//! A network: what tasks are attached to, and what is given out on it.
+//! Cluster networks: their specs, subnets and ports, and the addresses that tasks and services have
+//! on them.
 //!
-//! Owns: the record of a network, its subnets, the addresses that a task or a service holds.
-//! Does not know: how packets travel, or who gives addresses out.
-//! Invariant: an address is held by one object at a time, inside a subnet of its network.
+//! An address has one owner at a time, and always lies in a subnet of its network.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -18,37 +17,38 @@ pub struct NetworkSpec {
     pub name: String,
     pub labels: Labels,
     pub driver: NetworkDriver,
-    /// Containers that no service made may join.
+    /// Standalone containers may join.
     pub attachable: bool,
     /// The one network of the routing mesh.
     pub ingress: bool,
-    /// No way out, and nothing published.
+    /// No outbound traffic, and no published ports.
     pub internal: bool,
     pub ipv4: bool,
     pub ipv6: bool,
-    /// Subnets asked for; what is missing for a family comes from the cluster's pools.
+    /// The requested subnets. A family without one gets a subnet from the cluster's pools.
     pub ipam: Vec<IpamPool>,
     /// Docker's driver options, such as `com.docker.network.driver.mtu` and `encrypted`.
     pub options: BTreeMap<String, String>,
-    /// It is no network, but what networks of its node may be made of.
+    /// Not a real network, only settings for other networks on its node.
     pub config_only: bool,
-    /// Name of such a one on each node that makes the network; empty: it is made of this alone.
+    /// The config-only network that each node creates this network from. Empty if there is none.
     pub config_from: String,
 }
 
 impl NetworkSpec {
-    /// Option of the largest packet inside.
+    /// The option that sets the MTU.
     pub const MTU: &str = "com.docker.network.driver.mtu";
     /// Option of the VXLAN network identifier.
     pub const VNI: &str = "com.docker.network.driver.overlay.vxlanid_list";
     /// Option of an encrypted data path.
     pub const ENCRYPTED: &str = "encrypted";
-    /// Docker's option of answers that do not pass the balancer again; here none ever does.
+    /// Docker's option for direct server return. It has no effect, since replies never pass a load
+    /// balancer here.
     pub const DIRECT: &str = "dsr";
-    /// Option of a network whose subnets may be those of others that have it, too.
+    /// The option that lets subnets overlap with other networks that also set it.
     pub const OVERLAP: &str = "overlap";
 
-    /// The ingress network that a cluster begins with: of both families.
+    /// The dual-stack ingress network of a new cluster.
     #[must_use]
     pub fn ingress() -> Self {
         Self { name: "ingress".into(), ingress: true, ipv4: true, ipv6: true, ..Self::default() }
@@ -67,7 +67,7 @@ impl NetworkSpec {
     }
 
     /// `true` if the network's traffic between nodes is encrypted: the option is given by name
-    /// alone, as docker does, or with a value that means yes.
+    /// alone, as Docker does, or with a value that means yes.
     #[must_use]
     pub fn is_encrypted(&self) -> bool {
         self.says(Self::ENCRYPTED)
@@ -84,7 +84,7 @@ impl NetworkSpec {
         self.options.get(option).is_some_and(|value| ["", "true", "1"].contains(&&**value))
     }
 
-    /// Bytes that it adds to a packet between nodes whose addresses are of a family.
+    /// The encapsulation overhead in bytes, for an underlay of the given address family.
     #[must_use]
     pub fn overhead(&self, underlay: Family) -> u32 {
         match (self.is_encrypted(), underlay) {
@@ -111,7 +111,6 @@ impl NetworkSpec {
     }
 }
 
-/// One of the two kinds of addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Family {
     V4 = 4,
@@ -161,13 +160,13 @@ impl NetworkDriver {
     pub const ALL: [Self; 6] =
         [Self::Overlay, Self::Bridge, Self::Host, Self::None, Self::Macvlan, Self::Ipvlan];
 
-    /// Each node makes such a network for itself, with subnets and addresses of its own.
+    /// `true` if each node creates the network locally, with its own subnets and addresses.
     #[must_use]
     pub const fn is_of_nodes(self) -> bool {
         matches!(self, Self::Bridge | Self::Macvlan | Self::Ipvlan)
     }
 
-    /// Docker's word.
+    /// Docker's name for it.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -196,11 +195,11 @@ impl NetworkDriver {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IpamPool {
     pub subnet: Option<IpNet>,
-    /// Addresses are given out of this part only.
+    /// Addresses are allocated from this range only.
     pub range: Option<IpNet>,
     /// `None`: the first address of the subnet.
     pub gateway: Option<IpAddr>,
-    /// Addresses that are somebody else's, by any name; of networks of one node only.
+    /// Reserved addresses by name. Only for local networks.
     pub aux: BTreeMap<String, IpAddr>,
 }
 
@@ -209,14 +208,14 @@ pub struct IpamPool {
 pub struct Subnet {
     pub net: IpNet,
     pub range: Option<IpNet>,
-    /// The same on every node: the next hop of containers, and nobody's else.
+    /// The containers' next hop. It is the same on every node, and never allocated.
     pub gateway: IpAddr,
     /// Where the search for the next free address begins, as an offset in `range` or `net`.
     pub cursor: u64,
 }
 
 impl Subnet {
-    /// One without anything given out of it yet. Without a gateway it is the first address.
+    /// Creates a subnet with nothing allocated. The default gateway is its first address.
     #[must_use]
     pub fn new(net: IpNet, range: Option<IpNet>, gateway: Option<IpAddr>) -> Self {
         let first = address_at(net, 1);
@@ -234,14 +233,14 @@ impl Subnet {
         self.range.unwrap_or(self.net)
     }
 
-    /// Addresses of the pool, also those that nobody may hold.
+    /// The number of addresses in the pool, including those that can't be assigned.
     #[must_use]
     pub fn size(&self) -> u64 {
         let pool = self.pool();
         1_u64.checked_shl(u32::from(pool.max_prefix_len() - pool.prefix_len())).unwrap_or(u64::MAX)
     }
 
-    /// The address at an offset in the pool; what is past its end begins anew.
+    /// The address at an offset in the pool. Offsets wrap around.
     #[must_use]
     pub fn address_at(&self, offset: u64) -> IpAddr {
         address_at(self.pool(), offset % self.size())
@@ -297,9 +296,9 @@ pub struct Network {
     pub spec: Arc<NetworkSpec>,
     /// VXLAN network identifier, 24 bits; zero until given.
     pub vni: u32,
-    /// Bytes of the largest packet inside; zero until derived.
+    /// Zero until it has been derived.
     pub mtu: u32,
-    /// Empty until given; a network that is full gets a further one.
+    /// Empty until allocated. A full network gets another subnet.
     pub subnets: Vec<Subnet>,
 }
 
@@ -334,13 +333,13 @@ impl Attachment {
             && asked.addresses().all(|address| self.addresses().any(|own| own == address))
     }
 
-    /// Without an address: nothing is given out on the predefined networks.
+    /// An attachment to a predefined network, where the cluster allocates no addresses.
     #[must_use]
     pub const fn bare(network: NetworkId) -> Self {
         Self { network, v4: None, v6: None }
     }
 
-    /// Puts an address in its place.
+    /// Sets the address of its family.
     pub fn set(&mut self, address: IpAddr) {
         match address {
             IpAddr::V4(v4) => self.v4 = Some(v4),
@@ -353,13 +352,13 @@ impl Attachment {
     }
 }
 
-/// How the name of a service is answered.
+/// How a service's name resolves.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EndpointMode {
     /// By one virtual address, balanced.
     #[default]
     Vip = 1,
-    /// By the addresses of its tasks.
+    /// To the addresses of its tasks.
     Dnsrr = 2,
 }
 
@@ -372,7 +371,7 @@ impl EndpointMode {
         }
     }
 
-    /// The empty word is docker's default.
+    /// An empty name selects Docker's default.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         match name {
@@ -404,7 +403,7 @@ impl PortProtocol {
         }
     }
 
-    /// The empty word is docker's default, tcp.
+    /// An empty name selects Docker's default, TCP.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         match name {
@@ -437,7 +436,7 @@ impl PublishMode {
         }
     }
 
-    /// The empty word is docker's default.
+    /// An empty name selects Docker's default.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         match name {
@@ -448,7 +447,7 @@ impl PublishMode {
     }
 }
 
-/// A port of a node, as it must be kept from the node's own programs.
+/// A port that must be reserved on a node, so that no host process takes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PortBinding {
     pub protocol: PortProtocol,
@@ -458,7 +457,7 @@ pub struct PortBinding {
 }
 
 impl PortBinding {
-    /// Not both can be had.
+    /// `true` if the two can't be bound at the same time.
     #[must_use]
     pub fn meets(&self, other: &Self) -> bool {
         (self.protocol, self.port) == (other.protocol, other.port)
@@ -498,24 +497,24 @@ pub struct TaskNetwork {
     pub attachments: Vec<Attachment>,
     /// Its address on the ingress network, when its service publishes a port by the mesh.
     pub mesh: Option<Attachment>,
-    /// Connections to further networks that somebody made while the task ran, in that order.
+    /// Networks that were connected while the task ran, in that order.
     pub connected: Vec<Connection>,
 }
 
 impl TaskNetwork {
-    /// All that it holds: of its service, of the ingress network, of what it was connected to.
+    /// All attachments: the service's networks, the ingress network, and networks connected later.
     pub fn all(&self) -> impl Iterator<Item = &Attachment> {
         let connected = self.connected.iter().map(|connection| &connection.attachment);
         self.attachments.iter().chain(&self.mesh).chain(connected)
     }
 
-    /// How somebody connected it to a network.
+    /// The task's connection to a network that was added while it ran.
     #[must_use]
     pub fn connection(&self, network: NetworkId) -> Option<&Connection> {
         self.connected.iter().find(|connection| connection.attachment.network == network)
     }
 
-    /// The network is gone.
+    /// Drops everything on a network that was removed.
     pub fn forget(&mut self, network: NetworkId) {
         self.attachments.retain(|one| one.network != network);
         self.mesh = self.mesh.filter(|one| one.network != network);
@@ -523,7 +522,7 @@ impl TaskNetwork {
     }
 }
 
-/// A running task on a network that its service does not name.
+/// A running task's attachment to a network that is not in its service's spec.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Connection {
     pub attachment: Attachment,
@@ -545,7 +544,7 @@ pub struct HostPort {
 /// Selection of unused networks to remove.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PruneFilter {
-    /// Only those made before; zero: any.
+    /// Only networks created before this time. Zero means any.
     pub until: base::Timestamp,
     /// Labels that they have. An empty value takes any.
     pub labels: Labels,
@@ -554,7 +553,7 @@ pub struct PruneFilter {
 }
 
 impl PruneFilter {
-    /// `true` if an unused network with these labels, made then, is to be removed.
+    /// `true` if an unused network with these labels and this creation time should be removed.
     #[must_use]
     pub fn takes(&self, labels: &Labels, created: base::Timestamp) -> bool {
         (self.until == base::Timestamp::ZERO || created < self.until)

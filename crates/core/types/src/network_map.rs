@@ -1,8 +1,7 @@
-//! What a node is told of the networks that it takes part in.
+//! The network map: what the managers tell a node about the networks that it is on.
 //!
-//! Owns: the parts of that knowledge, each replaced as a whole, and their increments.
-//! Does not know: how they are derived from the store, or what a node makes of them.
-//! Invariant: a part belongs to one network; a network that is removed takes its parts along.
+//! It consists of parts (networks, peers, services and endpoints), and updates replace or remove
+//! whole parts. Removing a network removes all its parts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -29,11 +28,11 @@ pub struct NetworkPart {
     /// Each with its gateway address, which is the same on every node.
     pub subnets: Vec<(IpNet, IpAddr)>,
     pub options: BTreeMap<String, String>,
-    /// Of a network that each node makes for itself: the node's configuration that it is made of.
+    /// For a per-node network, the node's config-only network that it is created from.
     pub config_from: String,
 }
 
-/// This node itself, as its cluster sees it.
+/// The receiving node, as the cluster sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OwnPart {
     pub node: NodeId,
@@ -44,19 +43,19 @@ pub struct OwnPart {
     pub encryption: OwnEncryption,
 }
 
-/// Another node of the network; this node itself is never among them.
+/// Another node on the network. The receiving node is never listed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerPart {
     pub network: NetworkId,
     pub node: NodeId,
     pub name: String,
-    /// Small number, unique among nodes: hardware and link addresses are made of it.
+    /// A small number that is unique among nodes. MAC and link addresses are derived from it.
     pub number: u32,
     /// Where its VXLAN packets come from and go to.
     pub address: IpAddr,
     /// Bytes that a packet inside the network may have towards it; zero: as the network's.
     pub mtu: u32,
-    /// On an encrypted network, once the peer has said it.
+    /// On an encrypted network, once the peer has reported it.
     pub encryption: Option<PeerEncryption>,
 }
 
@@ -83,17 +82,17 @@ pub type PortPart = PortSpec;
 pub struct EndpointPart {
     pub network: NetworkId,
     pub task: TaskId,
-    /// `None`: an attachment of a container that no service made.
+    /// `None` for a standalone container.
     pub service: Option<ServiceId>,
     pub node: NodeId,
-    /// Of its node, as in [`PeerPart`].
+    /// Its node's number, as in [`PeerPart`].
     pub number: u32,
     pub v4: Option<Ipv4Addr>,
     pub v6: Option<Ipv6Addr>,
     /// Names of its own, the first one also the answer to a reverse query.
     pub names: Vec<String>,
-    /// It runs, is healthy and is not about to leave: it gets new connections, and
-    /// `tasks.SERVICE` names it. Its address is reachable whether or not it serves.
+    /// The task is running, healthy and not draining, so it gets new connections and is listed in
+    /// `tasks.SERVICE`. Its address is reachable either way.
     pub serving: bool,
 }
 
@@ -119,7 +118,7 @@ pub struct NetworkMapUpdate {
 }
 
 impl NetworkMapUpdate {
-    /// It changes nothing but the index.
+    /// `true` if the update changes nothing but the index.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         !self.full
@@ -134,7 +133,7 @@ impl NetworkMapUpdate {
             && self.removed_endpoints.is_empty()
     }
 
-    /// How many parts it has, those that it removes among them.
+    /// The number of parts, including removals.
     #[must_use]
     pub fn len(&self) -> usize {
         self.networks.len()
@@ -147,7 +146,7 @@ impl NetworkMapUpdate {
             + self.removed_endpoints.len()
     }
 
-    /// Adds the one that comes after it: carried out once, it does what both would do in turn.
+    /// Merges in the following update. Applying the result equals applying both in order.
     pub fn append(&mut self, later: Self) {
         if later.full {
             *self = later;
@@ -173,7 +172,7 @@ impl NetworkMapUpdate {
     }
 }
 
-/// Later parts take the place of earlier ones, and those that are removed later are not put first.
+/// Later parts replace earlier ones, and parts that are removed later are dropped.
 fn join<K: Ord + Copy, P>(
     parts: &mut Vec<P>,
     removed: &mut Vec<K>,
@@ -251,7 +250,7 @@ mod tests {
         }
     }
 
-    /// One that managers could send to a node that knows `known`.
+    /// An update that managers could send to a node that knows `known`.
     fn next(known: &KnownParts, random: &mut IdSource, index: u64) -> NetworkMapUpdate {
         let mut update = NetworkMapUpdate { index, ..NetworkMapUpdate::default() };
         update.full = random.below(20) == 0;

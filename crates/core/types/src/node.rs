@@ -1,7 +1,6 @@
-//! A node: a machine that is part of the cluster.
+//! A node of the cluster: its spec, the description it reports, and its status.
 //!
-//! Owns: what is wanted of it, what it says of itself, and what is known of it.
-//! Invariant: `role` is what its certificate is issued for; `spec.role` is what is wanted.
+//! `role` is the role in the node's certificate, while `spec.role` is the desired role.
 
 use std::net::IpAddr;
 
@@ -28,7 +27,7 @@ impl NodeRole {
         }
     }
 
-    /// The empty word is docker's default.
+    /// An empty name selects Docker's default.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         match name {
@@ -59,7 +58,7 @@ impl Availability {
         }
     }
 
-    /// The empty word is docker's default.
+    /// An empty name selects Docker's default.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         match name {
@@ -73,7 +72,7 @@ impl Availability {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NodeState {
-    /// Not heard of since this leader began, or not yet for as long as the grace.
+    /// Not heard from since this leader took over, but still within the grace period.
     #[default]
     Unknown = 1,
     Down = 2,
@@ -111,13 +110,13 @@ pub struct Platform {
     pub architecture: String,
     #[serde(rename = "OS")]
     pub os: String,
-    /// Such as `v7` of arm; a node runs what is made for older ones too.
+    /// Such as `v7` for arm. A node also runs images for older variants.
     #[serde(skip_serializing_if = "is_default")]
     pub variant: String,
 }
 
 impl Platform {
-    /// Docker's names of the architectures for the kernel's.
+    /// Maps the kernel's architecture names to Docker's.
     #[must_use]
     pub fn normal_architecture(name: &str) -> &str {
         match name {
@@ -136,7 +135,7 @@ impl Platform {
         said?.chars().next()?.to_digit(10)
     }
 
-    /// An empty part of `wanted` fits everything.
+    /// An empty field in `wanted` matches anything.
     #[must_use]
     pub fn fits(&self, wanted: &Self) -> bool {
         let same = |a: &str, b: &str| {
@@ -165,15 +164,14 @@ pub struct NodeDescription {
     pub devices: Vec<String>,
     /// Resources that have names; `resources` counts them too.
     pub named: Claims,
-    /// A digest of the authorities that it trusts; empty: an older version that says nothing of it.
+    /// A digest of the CAs that the node trusts. Empty for older versions, which don't report it.
     pub trust: String,
-    /// Highest format level of its program; zero before level 3.
+    /// The highest format level that its version supports. Zero before level 3.
     pub format_level: u32,
 }
 
 impl NodeDescription {
-    /// Returns the part of the description that managers can store if they read no higher level of
-    /// the format.
+    /// Returns the part of the description that managers at format `level` can store.
     #[must_use]
     pub fn fitted(mut self, level: u32) -> Self {
         if level < 2 {
@@ -190,17 +188,17 @@ impl NodeDescription {
     }
 }
 
-/// Where a node's data path ends, and what it must not collide with.
+/// A node's VXLAN endpoint, and the host routes that subnets must not overlap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DataPath {
-    /// Where its VXLAN packets come from; `None`: not said yet.
+    /// The source address of its VXLAN packets. `None` until reported.
     pub address: Option<IpAddr>,
     /// Bytes, of the link that has the address; zero: not known.
     pub mtu: u32,
     /// Networks that the host has routes to, sorted; default routes are not among them, nor those
     /// that this cluster's networks made.
     pub routes: Vec<IpNet>,
-    /// `None`: not said yet.
+    /// `None` until reported.
     pub encryption: Option<NodeEncryption>,
 }
 
@@ -224,22 +222,22 @@ impl NodeStatus {
     }
 }
 
-/// Kind of fault that a node can have although it answers.
+/// A kind of problem that a reachable node can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ConditionCode {
-    /// Its clock differs from the managers': it does not stand for election.
+    /// Its clock differs from the managers', so it doesn't campaign for leadership.
     ClockOff = 1,
-    /// A manager whose disk has no room: it takes no writes and does not lead.
+    /// A manager whose disk is full. It accepts no writes and doesn't lead.
     DiskFull = 2,
     /// A manager whose store has stopped: only a restart of its daemon helps.
     StoreStopped = 3,
-    /// A program of the host holds a published port: the node does not publish it.
+    /// A host process has bound a published port, so the node doesn't publish it.
     PortTaken = 4,
-    /// Rules of somebody else drop what the mesh or the data path needs.
+    /// Other firewall rules drop traffic that the mesh or the data path needs.
     FirewallDrops = 5,
-    /// Connections are about to find no room in the kernel's table.
+    /// The kernel's connection tracking table is nearly full.
     ConntrackFull = 6,
-    /// It answers, but has not carried out for long what it was told of its networks.
+    /// The node responds, but has not applied its network map for a long time.
     DataPathBehind = 7,
     /// Packets of its containers do not reach other nodes, or not all of them.
     PeerPath = 8,
@@ -266,28 +264,28 @@ impl ConditionCode {
     }
 }
 
-/// One thing that is wrong with a node.
+/// A problem on a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Condition {
     pub code: ConditionCode,
     /// For people, such as `clock 12 s ahead`.
     pub message: String,
-    /// Those that the words are about, where they are about ports; perhaps not all.
+    /// The ports that the message is about, if any. The list may be truncated.
     pub ports: Vec<PortBinding>,
 }
 
 impl Condition {
-    /// One that words say all of.
+    /// Creates a condition without a list of ports.
     #[must_use]
     pub fn new(code: ConditionCode, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), ports: Vec::new() }
     }
 }
 
-/// A node's place among the managers.
+/// A manager's Raft membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManagerStatus {
-    /// Its number in Raft, never used twice.
+    /// Never reused.
     pub raft_id: u64,
     /// `host:port` that the other managers use.
     pub address: String,
@@ -310,7 +308,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node that has just been let in, and has not described itself.
+    /// A node that has just joined and has not sent its description yet.
     #[must_use]
     pub fn new(id: NodeId, role: NodeRole, certificate_expires: Timestamp) -> Self {
         Self {
@@ -327,7 +325,7 @@ impl Node {
         }
     }
 
-    /// Its name for people: the spec's, else the host's.
+    /// The display name: the name in the spec, or else the host name.
     #[must_use]
     pub fn hostname(&self) -> &str {
         if self.description.hostname.is_empty() {
@@ -337,32 +335,32 @@ impl Node {
         }
     }
 
-    /// Takes another status; the time of the state stays while the state does.
+    /// Replaces the status. `since` only changes when the state does.
     pub fn take_status(&mut self, status: &NodeStatus, at: Timestamp) {
         let since = if self.status.state == status.state { self.status.since } else { at };
         self.status = NodeStatus { since, ..status.clone() };
     }
 
-    /// It may be given new tasks.
+    /// `true` if the node may be given new tasks.
     #[must_use]
     pub fn takes_tasks(&self) -> bool {
         self.status.state == NodeState::Ready && self.spec.availability == Availability::Active
     }
 
-    /// Nobody is there: its tasks must be replaced elsewhere at once.
+    /// `true` if the node is gone, so that its tasks must be replaced at once.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.status.state == NodeState::Down
     }
 
-    /// It answers, and its program sends data to other nodes.
+    /// `true` if the node is reachable and its version can exchange data with other nodes.
     #[must_use]
     pub fn is_peer(&self) -> bool {
         self.status.state == NodeState::Ready
             && self.description.format_level >= crate::limits::PEERS_LEVEL
     }
 
-    /// Its tasks are to leave it.
+    /// `true` if its tasks must move elsewhere.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         self.spec.availability == Availability::Drain

@@ -1,7 +1,6 @@
-//! Paths between nodes: what is wrong with them, and what a look at them finds.
+//! What nodes report about the network paths to their peers, continuously and for `network check`.
 //!
-//! Owns: the words in which nodes tell the managers. Does not know: how a path is looked at.
-//! Invariant: a path is one direction's view, of a node to a peer of one network.
+//! A path is one node's view of one peer on one network.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,16 +9,16 @@ use base::Millis;
 
 use crate::{EncryptionBackend, NetworkId, NodeId};
 
-/// Fault of a path between two nodes.
+/// What is wrong with a path between two nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PathTrouble {
-    /// Nothing comes back.
+    /// No probe gets a reply.
     Silent,
-    /// Packets of so many bytes do not come back, smaller ones do.
+    /// Probes of this size get no reply, but smaller ones do.
     TooLarge(u32),
 }
 
-/// A path that something is wrong with.
+/// A path that has a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BadPath {
     pub network: NetworkId,
@@ -32,11 +31,11 @@ pub struct BadPath {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkCheck {
     pub network: NetworkId,
-    /// Differences between the state of its own kernel and the wanted one, in words.
+    /// Messages about differences between its kernel's state and the desired one.
     pub problems: Vec<String>,
     /// To each peer that it knows.
     pub paths: Vec<PathCheck>,
-    /// Addresses of hosts that are no peers, and sent packets of this network here all the same.
+    /// Addresses that sent packets for this network but are not peers.
     pub strangers: Vec<IpAddr>,
 }
 
@@ -51,7 +50,7 @@ pub struct PathCheck {
     pub round_trip_us: u64,
     /// Bytes of the largest packet that should pass.
     pub wanted: u32,
-    /// Of the largest that does; zero: none.
+    /// The largest packet that got through, or zero.
     pub passes: u32,
     /// On an encrypted network.
     pub tunnel: Option<TunnelCheck>,
@@ -62,7 +61,7 @@ pub struct PathCheck {
 pub struct TunnelCheck {
     /// WireGuard implementation that the node uses.
     pub backend: EncryptionBackend,
-    /// Of the key with which it sends to the peer.
+    /// The generation of the key that it sends to the peer with.
     pub generation: u32,
     /// Since the last handshake; `None`: there was none, or none that still counts.
     pub handshake_age: Option<Millis>,
@@ -75,7 +74,6 @@ pub struct TunnelCheck {
 }
 
 impl PathCheck {
-    /// Of a hundred.
     #[must_use]
     pub fn loss_percent(&self) -> u32 {
         let lost = self.sent.saturating_sub(self.answered);

@@ -1,6 +1,5 @@
-//! Names for services that were given none.
-//!
-//! Owns: the words. Does not know: which names are taken; the store refuses those.
+//! Generates names for services that were created without one. The store rejects a name that is
+//! already taken.
 
 /// Two words and a number, chosen by random bits.
 #[must_use]

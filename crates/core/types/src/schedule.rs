@@ -1,15 +1,12 @@
-//! When a job runs again: cron's five fields, in a time zone.
+//! Parses five-field cron schedules and computes their next run in a time zone.
 //!
-//! Owns: their grammar and the next time that fits.
-//! Does not know: whether the last run is still going on.
-//! Invariant: the next time is always later than the one it is asked after; the data of time zones
-//! are part of the program, so that every manager comes to the same one.
+//! The time zone database is compiled in, so all managers compute the same time.
 
 use base::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 
-/// Times by their fields, each a set of bits.
+/// A cron schedule, with each field as a bit set.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Schedule {
     minutes: u64,
@@ -24,7 +21,8 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// `minute hour day month weekday`, or a word such as `@daily`; without a zone, UTC.
+    /// Parses `minute hour day month weekday`, or a shortcut such as `@daily`. The default zone is
+    /// UTC.
     ///
     /// # Errors
     /// Says what is wrong, for a user.
@@ -62,14 +60,14 @@ impl Schedule {
         }
     }
 
-    /// The first time later than `after`. One that the change to summer time leaves out comes as
-    /// much later; one that comes twice counts once, unless it is meant for every hour.
+    /// The first run strictly after `after`. A time that daylight saving skips is shifted by the
+    /// length of the gap. A time that occurs twice runs once, unless the schedule runs every hour.
     #[must_use]
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
         let begin = jiff::Timestamp::from_millisecond(i64::try_from(after.0).ok()?).ok()?;
         let local = self.zone.to_datetime(begin);
         let mut date = local.date();
-        // Away from a change of the clocks, times come in order, and the first one will do.
+        // Unless the clocks change nearby, times are in order, so the first match is right.
         if self.has_day(date) && self.is_steady_around(begin) {
             let mut later = self.times_of(date, (local.hour(), local.minute()));
             if let Some(at) = later.find(|at| *at > after) {
@@ -88,7 +86,7 @@ impl Schedule {
         None
     }
 
-    /// As cron has it: where both kinds of days are given, either will do.
+    /// As in cron, if both day fields are restricted, either may match.
     fn has_day(&self, date: Date) -> bool {
         let is_in = |set: u64, number: i8| set >> number & 1 == 1;
         let day = is_in(self.days, date.day());
@@ -146,7 +144,7 @@ fn set(text: &str, (first, last): (u8, u8), names: &[&str], what: &str) -> Resul
             Some((from, to)) => (number(from).ok_or_else(wrong)?, number(to).ok_or_else(wrong)?),
             None => {
                 let from = number(range).ok_or_else(wrong)?;
-                // `5/15` goes on to the end, as with `5-59/15`.
+                // `5/15` means `5-59/15`.
                 (from, if part.contains('/') { last } else { from })
             }
         };

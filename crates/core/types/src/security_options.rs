@@ -1,14 +1,10 @@
-//! `--security-opt`.
-//!
-//! Owns: its notation. Does not know: seccomp, AppArmor and SELinux themselves.
+//! Parses `--security-opt` values.
 
 use crate::{Fault, Privileges};
 
 impl Privileges {
-    /// Reads options as docker's API has them: a seccomp profile as text.
-    ///
-    /// # Errors
-    /// Quotes the option that is not known.
+    /// Parses options in the API's form, where a seccomp profile is inline JSON. The error quotes
+    /// an unknown option.
     pub fn parse(options: &[String]) -> Result<Self, Fault> {
         let mut all = Self::default();
         for option in options {
@@ -54,7 +50,7 @@ impl Privileges {
     }
 }
 
-/// Go's words for yes and no; an option without a value is on.
+/// Parses Go's boolean spellings. An option without a value is on.
 fn switch(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
         "" | "1" | "t" | "true" => Some(true),

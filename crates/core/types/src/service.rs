@@ -1,7 +1,7 @@
-//! A service: the desired state, and how far it has come.
+//! A service's stored record: its spec, revisions, update status, and the reasons why it has not
+//! converged.
 //!
-//! Owns: the record, its revisions, update status and reasons.
-//! Invariant: a revision is never changed; a changed template is a new one.
+//! Revisions are immutable. Changing the task template creates a new one.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ pub struct Service {
     /// Virtual addresses and ports allocated to the service; `None`: nothing yet, or nothing is
     /// wanted.
     pub endpoint: Option<Arc<Endpoint>>,
-    /// Of a job: its last run; `None`: it has not run yet.
+    /// A job's last run. `None` if it has not run yet.
     pub run: Option<JobRun>,
     /// Tasks that are to move to less crowded nodes.
     pub balance: Option<Balance>,
@@ -37,7 +37,7 @@ pub struct JobRun {
     /// The template that its tasks have, which is no other run's.
     pub revision: u64,
     pub started: Timestamp,
-    /// When all of it was done; zero: it goes on, or was given up.
+    /// When it completed. Zero if it is still running or was abandoned.
     pub ended: Timestamp,
     /// Tasks that were successful, counted when it ended: later some are removed.
     pub completed: u64,
@@ -50,16 +50,15 @@ impl JobRun {
     }
 }
 
-/// An even distribution that was asked for, or made.
+/// A rebalancing that was requested or is under way.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Balance {
-    /// How many tasks may still be moved for it, so that it comes to an end whatever happens.
+    /// How many more tasks may be moved, which guarantees that rebalancing ends.
     pub moves: u32,
     pub since: Timestamp,
 }
 
 impl Service {
-    /// The virtual addresses that it holds.
     pub fn held(&self) -> impl Iterator<Item = &VirtualAddress> {
         self.endpoint.iter().flat_map(|endpoint| &endpoint.vips)
     }
@@ -75,12 +74,12 @@ pub struct Revision {
     pub host_ports: Arc<[PortSpec]>,
     /// Its tasks have an address on the ingress network.
     pub mesh: bool,
-    /// The constraints of `spec`, read once: every decision about a place asks for them.
+    /// The constraints of `spec`, parsed once because every placement needs them.
     constraints: Arc<[Constraint]>,
 }
 
 impl Revision {
-    /// Constraints that make no sense are left out: the checks of a spec refuse them.
+    /// Skips invalid constraints. Spec validation has already rejected them.
     #[must_use]
     pub fn new(service: ServiceId, number: u64, spec: Arc<TaskSpec>) -> Self {
         let parse = |text: &String| Constraint::parse(text).ok();
@@ -88,7 +87,7 @@ impl Revision {
         Self { service, number, spec, host_ports: Arc::default(), mesh: false, constraints }
     }
 
-    /// The same, with what its tasks publish.
+    /// Sets the ports that the revision's tasks publish.
     #[must_use]
     pub fn publishing(mut self, host_ports: Vec<PortSpec>, mesh: bool) -> Self {
         self.host_ports = host_ports.into();
@@ -96,14 +95,14 @@ impl Revision {
         self
     }
 
-    /// The template of a service as it is wanted now.
+    /// Builds the revision for a service's current spec.
     #[must_use]
     pub fn of(service: ServiceId, number: u64, spec: &ServiceSpec) -> Self {
         Self::new(service, number, Arc::new(spec.task.clone()))
             .publishing(spec.host_ports().cloned().collect(), spec.needs_ingress())
     }
 
-    /// Its tasks are given something of the network before they can go anywhere.
+    /// `true` if its tasks need addresses before they can be scheduled.
     #[must_use]
     pub fn needs_network(&self) -> bool {
         self.mesh || !self.spec.networks.is_empty()
@@ -131,17 +130,17 @@ impl Revision {
         self.hard_constraints().all(|constraint| constraint.matches(node))
     }
 
-    /// Those without which a node cannot have its tasks.
+    /// The constraints that a node must satisfy.
     pub fn hard_constraints(&self) -> impl Iterator<Item = &Constraint> {
         self.constraints.iter().filter(|constraint| !constraint.soft)
     }
 
-    /// Those that only count where there is a choice.
+    /// The constraints that only apply if some node satisfies them.
     pub fn soft_constraints(&self) -> impl Iterator<Item = &Constraint> {
         self.constraints.iter().filter(|constraint| constraint.soft)
     }
 
-    /// Some are about other services: what they say depends on what runs where.
+    /// `true` if a constraint depends on where other services run.
     #[must_use]
     pub fn minds_services(&self) -> bool {
         self.constraints.iter().any(Constraint::is_about_services)
@@ -186,7 +185,7 @@ impl UpdateState {
         Self::ALL.into_iter().find(|state| state.name() == name)
     }
 
-    /// It goes on only when a user says so.
+    /// `true` if only a user can resume the update.
     #[must_use]
     pub const fn is_paused(self) -> bool {
         matches!(self, Self::Paused | Self::RollbackPaused)
@@ -218,7 +217,7 @@ pub struct UpdateStatus {
     pub message: String,
 }
 
-/// Why a service is not as wanted, in the words of one decider.
+/// One decider's explanation of why a service has not converged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Reason {
     pub decider: String,

@@ -1,7 +1,6 @@
-//! An image that was built or loaded on a node, under one of its names.
+//! The cluster's record of an image that was built or loaded on a node, under one of its names.
 //!
-//! Owns: the record, and the references that mean it. Does not know: layers, or how they travel.
-//! Invariant: a name has at most one current record.
+//! A name has at most one current record.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +14,7 @@ pub enum ImageOrigin {
     Loaded,
 }
 
-/// Whole name with its tag, and the image's ID.
+/// The fully qualified name with its tag, and the image ID.
 pub type ImageKey = (String, String);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,9 +29,9 @@ pub struct SharedImage {
     pub node: NodeId,
     /// `false`: the name has gone or moved on, and the record stays for services that pin it.
     pub is_current: bool,
-    /// Nodes that keep a copy, with or without a task.
+    /// Nodes that keep a copy, whether or not they run a task of it.
     pub keepers: Vec<NodeId>,
-    /// With whose authority the name was given. `None` in records below format level 4.
+    /// The role that named the image. `None` in records below format level 4.
     pub named_by: Option<NodeRole>,
     /// The Raft index at which the name was given, which orders builds across a restore. Zero in
     /// records below format level 4.

@@ -1,9 +1,6 @@
-//! Sizes as people write them.
-//!
-//! Owns: `512m`, `1.5GiB` and the like; the units are binary, as docker reads memory.
-//! Does not know: what is measured. Invariant: what is not a size is none.
+//! Parses sizes such as `512m` and `1.5GiB`. Units are binary, as in Docker's memory flags.
 
-/// The bytes of a size; `None` when it is not one, or too large.
+/// Returns the size in bytes, or `None` if the text is invalid or too large.
 #[must_use]
 pub fn parse_size(text: &str) -> Option<u64> {
     let number_end = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());

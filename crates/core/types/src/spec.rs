@@ -1,8 +1,6 @@
-//! What a user wants of a service.
+//! The service spec, with every field of Swarm's. Defaults are Docker's.
 //!
-//! Owns: the service spec with room for everything that Swarm's has.
-//! Does not know: what of it this version acts on; the API refuses what it does not.
-//! Invariant: defaults are docker's, so an empty field means what docker's users expect.
+//! Validation rejects the fields that this version doesn't support.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -51,19 +49,19 @@ impl Default for ServiceMode {
 }
 
 impl ServiceMode {
-    /// Its tasks end.
+    /// `true` if its tasks run to completion.
     #[must_use]
     pub const fn is_job(self) -> bool {
         matches!(self, Self::ReplicatedJob(_) | Self::GlobalJob)
     }
 
-    /// Its tasks follow the nodes, not a number.
+    /// `true` if it runs one task per node.
     #[must_use]
     pub const fn is_global(self) -> bool {
         matches!(self, Self::Global | Self::GlobalJob)
     }
 
-    /// Docker's word for it.
+    /// Docker's name for it.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -81,7 +79,7 @@ pub struct ReplicatedJob {
     pub total_completions: u64,
 }
 
-/// The template of a service's tasks: a change of it replaces them.
+/// The template of a service's tasks. Changing it replaces them.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(from = "Template", into = "Template")]
 pub struct TaskSpec {
@@ -94,11 +92,11 @@ pub struct TaskSpec {
     /// Raised by `--force`: replaces the tasks though nothing else changed.
     pub force_update: u64,
     pub runtime: Runtime,
-    /// Of all this, what was not written.
+    /// Which of these fields the user omitted.
     pub absent: Absent,
 }
 
-/// Kind of runtime that executes a task. Docker has plugins besides.
+/// The runtime that executes a task. Docker also has plugin runtimes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Runtime {
     #[default]
@@ -106,7 +104,7 @@ pub enum Runtime {
 }
 
 impl Runtime {
-    /// Docker's word.
+    /// Docker's name for it.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -114,7 +112,7 @@ impl Runtime {
         }
     }
 
-    /// The empty word is docker's default.
+    /// An empty name selects Docker's default.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         matches!(name, "" | "container").then_some(Self::Container)
@@ -131,9 +129,9 @@ pub struct TaskResources {
 }
 
 impl TaskSpec {
-    /// `true` if a task made from this spec is what `new` asks for, provided that it may stay where
-    /// it is. The placement and the restart rules concern the managers only, and the names and
-    /// virtual addresses of a service are not the task's.
+    /// `true` if a task created from this spec also fulfils `new`, provided that it may stay on its
+    /// node. Placement and restart rules only concern the managers, and aliases and virtual
+    /// addresses belong to the service.
     #[must_use]
     pub fn serves_as(&self, new: &Self) -> bool {
         let mut same = Self {
@@ -142,7 +140,7 @@ impl TaskSpec {
             absent: new.absent,
             ..self.clone()
         };
-        // It is shown to registries only, and ends after hours in some places.
+        // Credentials are only used for pulls, and some expire within hours.
         same.container.registry_auth.clone_from(&new.container.registry_auth);
         for (old, new) in same.networks.iter_mut().zip(&new.networks) {
             if old.target == new.target {
@@ -153,7 +151,7 @@ impl TaskSpec {
     }
 }
 
-/// Amounts; zero is none.
+/// Resource amounts. Zero means unset.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Resources {
@@ -191,7 +189,7 @@ pub struct RestartPolicy {
 }
 
 impl RestartCondition {
-    /// Docker's word.
+    /// Docker's name for it.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -201,7 +199,7 @@ impl RestartCondition {
         }
     }
 
-    /// The empty word is docker's default.
+    /// An empty name selects Docker's default.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         match name {
@@ -270,7 +268,7 @@ pub struct NetworkAttachment {
 }
 
 impl NetworkAttachment {
-    /// The network, in a spec that is stored.
+    /// The network's ID. Stored specs always refer to networks by ID.
     #[must_use]
     pub fn network(&self) -> Option<NetworkId> {
         self.target.parse().ok()
@@ -301,7 +299,7 @@ pub enum UpdateOrder {
 }
 
 impl FailureAction {
-    /// Docker's word.
+    /// Docker's name for it.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -311,7 +309,7 @@ impl FailureAction {
         }
     }
 
-    /// The empty word is docker's default.
+    /// An empty name selects Docker's default.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         match name {
@@ -324,7 +322,7 @@ impl FailureAction {
 }
 
 impl UpdateOrder {
-    /// Docker's word.
+    /// Docker's name for it.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -333,7 +331,7 @@ impl UpdateOrder {
         }
     }
 
-    /// The empty word is docker's default.
+    /// An empty name selects Docker's default.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         match name {
@@ -401,9 +399,8 @@ pub struct PortSpec {
 }
 
 impl ServiceSpec {
-    /// Returns the part of the spec that managers can store if they read no higher level of the
-    /// format, as far as a user would miss nothing. This drops fractions of milliseconds, the note
-    /// that there is no init, and the record of what was left out.
+    /// Drops details that managers at format `level` can't store and that users won't miss:
+    /// fractions of milliseconds, an explicit `init: false`, and the record of omitted fields.
     #[must_use]
     pub fn fitted(mut self, level: u32) -> Self {
         let container = &mut self.task.container;

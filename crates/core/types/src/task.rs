@@ -1,8 +1,6 @@
-//! A task: one slot's one attempt at running a container.
+//! A task: one attempt to run a container in one slot of a service.
 //!
-//! Owns: the states and their order, the slim record, the restart tally of a slot.
-//! Does not know: who moves a task from state to state.
-//! Invariant: an observed state never goes back, so a comparison of numbers is enough.
+//! Task states are ordered, and the observed state never moves backwards.
 
 use std::sync::Arc;
 
@@ -10,7 +8,7 @@ use base::Timestamp;
 
 use crate::{Attachment, HostPort, Meta, NodeId, ServiceId, TaskId, TaskNetwork};
 
-/// Numbered as Swarm's, so that a comparison tells what came first.
+/// Numbered as in Swarm, so that later states compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u16)]
 pub enum TaskState {
@@ -50,13 +48,13 @@ impl TaskState {
         Self::Orphaned,
     ];
 
-    /// The container has ended or never will be.
+    /// `true` if the container has exited or will never run.
     #[must_use]
     pub fn is_terminal(self) -> bool {
         self > Self::Running
     }
 
-    /// Docker's lower-case word.
+    /// Docker's lower-case name for it.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -88,17 +86,17 @@ impl TaskState {
     }
 }
 
-/// Which of its service's places a task fills.
+/// The position in its service that a task fills.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Slot {
-    /// Of a replicated service, from 1.
+    /// A slot of a replicated service, numbered from 1.
     Replica(u32),
-    /// Of a global service: its node is the slot.
+    /// A slot of a global service, identified by its node.
     Node,
 }
 
 impl Slot {
-    /// As it travels and is stored: zero for a task that is known by its node.
+    /// The stored and wire form. Zero for a global task.
     #[must_use]
     pub const fn number(self) -> u32 {
         match self {
@@ -116,7 +114,7 @@ impl Slot {
     }
 }
 
-/// A slot, told apart from every other of the same service.
+/// Identifies a slot within its service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SlotKey {
     Replica(u32),
@@ -126,24 +124,24 @@ pub enum SlotKey {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskStatus {
     pub state: TaskState,
-    /// When it was reached, by the clock of whoever reported it.
+    /// When the state was reached, by the reporter's clock.
     pub at: Timestamp,
     pub message: Option<Arc<str>>,
     pub error: Option<Arc<str>>,
     /// Zero: no process.
     pub pid: u32,
     pub exit_code: Option<i32>,
-    /// Ended by the kernel for want of memory.
+    /// Killed by the OOM killer.
     pub oom: bool,
     /// Ports of its node that lead to it, the chosen ones filled in; `None`: no port.
     pub ports: Option<Arc<Vec<HostPort>>>,
-    /// When it began to run, also of one that has ended; zero: never, or before this was kept.
-    /// `apply` sets it, whatever a report says.
+    /// When it started running, kept after it exits. Zero if it never ran, or ran before this was
+    /// recorded. `apply` sets it, whatever a report says.
     pub ran_since: Timestamp,
 }
 
 impl TaskStatus {
-    /// Ended without success: not because somebody stopped it, or its node is gone.
+    /// `true` if the task failed by itself, rather than being stopped or losing its node.
     #[must_use]
     pub fn has_failed(&self) -> bool {
         matches!(self.state, TaskState::Failed | TaskState::Rejected)
@@ -168,7 +166,7 @@ pub struct Task {
     pub claims: Option<Box<Claims>>,
 }
 
-/// Names of resources by their kind, such as the cards of a node.
+/// Named generic resources by kind, such as a node's GPUs.
 pub type Claims = std::collections::BTreeMap<String, Vec<String>>;
 
 impl Task {
@@ -178,7 +176,7 @@ impl Task {
         network.into_iter().flat_map(TaskNetwork::all)
     }
 
-    /// `None` for a global task without a node, which cannot be.
+    /// `None` only for a global task without a node, which never occurs.
     #[must_use]
     pub fn slot_key(&self) -> Option<SlotKey> {
         match self.slot {
@@ -187,14 +185,14 @@ impl Task {
         }
     }
 
-    /// It is wanted to run and has not ended.
+    /// `true` if the task should run and has not exited.
     #[must_use]
     pub fn is_active(&self) -> bool {
         self.desired <= TaskState::Running && !self.status.state.is_terminal()
     }
 
-    /// It uses, or will use, its node's resources. A global task, which is born with its node, does
-    /// so from when it is found to fit.
+    /// `true` if the task uses or will use its node's resources. A global task is created with its
+    /// node, but only counts once the scheduler has found that it fits.
     #[must_use]
     pub fn holds_resources(&self) -> bool {
         let state = self.status.state;
@@ -202,10 +200,10 @@ impl Task {
     }
 }
 
-/// Restart history of a slot, stored so that a new leader goes on where the old one stopped.
+/// The restart history of a slot. It is stored so that a new leader continues the back-off.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tally {
-    /// The service's revision that is counted; another one starts anew.
+    /// The revision that these restarts belong to. A new revision resets the history.
     pub revision: u64,
     /// Restarts in a row without a stable run: sets the back-off.
     pub attempts: u32,

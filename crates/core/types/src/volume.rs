@@ -1,7 +1,8 @@
-//! A named volume that its tasks follow: where it is, and what nodes report of it.
+//! The cluster's record of a named volume that tasks follow, and the reports that nodes send about
+//! volumes.
 //!
-//! Owns: the record in the store, and the reports that stay in the leader's memory.
-//! Does not know: files, rounds, or who decides. Invariant: a generation has one home.
+//! The record is stored in Raft, while reports stay in the leader's memory. Each generation of a
+//! volume has exactly one primary.
 
 use base::{Millis, Timestamp};
 
@@ -9,25 +10,25 @@ use crate::{
     BackupState, JobOutcome, Labels, NodeId, ServiceId, VolumeId, VolumeJob, VolumePolicy,
 };
 
-/// The record of a volume. It changes when the volume's place does, never with a round.
+/// A volume's record. It changes when the volume moves, not with each sync.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Volume {
     pub id: VolumeId,
     pub name: String,
     /// Counts the changes of this record.
     pub version: u64,
-    /// Raised with each change of the home; begins at 1.
+    /// Starts at 1, and is raised whenever the primary changes.
     pub generation: u64,
     /// `None` until the first task is placed.
     pub home: Option<NodeId>,
-    /// The node that takes rounds: for `shoal.copies`, or as the target of a move.
+    /// The node that receives syncs, for `shoal.copies` or as the target of a move.
     pub holder: Option<NodeId>,
-    /// The holder has had a whole round of this generation.
+    /// The standby has received a complete sync of this generation.
     pub holder_is_whole: bool,
-    /// Some holder has had a whole round, of any generation.
+    /// Some standby has received a complete sync, of any generation.
     pub was_copied: bool,
     pub phase: VolumePhase,
-    /// Labels of the mounts over those of the volume itself; only those of [`VolumePolicy`].
+    /// The labels that [`VolumePolicy`] reads. A mount's labels override the volume's own.
     pub labels: Labels,
     /// Services whose tasks follow it.
     pub services: Vec<ServiceId>,
@@ -35,9 +36,9 @@ pub struct Volume {
     pub apart: Vec<ServiceId>,
     /// The node that it is to move to.
     pub target: Option<NodeId>,
-    /// A user has allowed a start without the home, whatever is lost.
+    /// A user has allowed a start without the primary, whatever data is lost.
     pub accepts_loss: bool,
-    /// The way by which this generation came to its home.
+    /// How this generation reached its primary.
     pub arrival: Option<VolumeArrival>,
     /// Work that is under way.
     pub job: Option<VolumeJob>,
@@ -63,31 +64,32 @@ pub enum LossGuard {
     Enforced = 2,
 }
 
-/// Step of a volume's life. Tasks run in the first two only.
+/// The phase of a volume. Tasks only run in the first two.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VolumePhase {
     Open = 1,
-    /// A move begins: the home sends one round after the other.
+    /// A move has begun, and the primary syncs back to back.
     CatchingUp = 2,
     /// Its tasks are being stopped, for a move or a job.
     Stopping = 3,
-    /// Its tasks have stopped: the home sends the last round.
+    /// Its tasks have stopped, and the primary sends the final sync.
     Sealing = 4,
-    /// The new home turns its copy into the volume.
+    /// The new primary promotes its copy.
     Opening = 5,
-    /// Its tasks have stopped: the home replaces the data, as the job says.
+    /// Its tasks have stopped, and the primary replaces the data for a job.
     Replacing = 6,
-    /// The home has lost the data, as with a dead disk. It returns, or the volume fails over.
+    /// The primary has lost the data, for example to a dead disk. Either the data returns or the
+    /// volume fails over.
     Missing = 7,
 }
 
-/// A change of the home.
+/// A change of primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VolumeArrival {
     pub from: NodeId,
     pub at: Timestamp,
     pub kind: ArrivalKind,
-    /// Of a failover: the moment of the copy, and a bound of the writes that it lacks.
+    /// For a failover: the time of the copy, and an upper bound on the writes that it lacks.
     pub copy_of: Option<Timestamp>,
     pub loss: Option<Millis>,
     /// `from` could not open the volume after a move, so it went back to its previous primary.
@@ -96,11 +98,12 @@ pub struct VolumeArrival {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ArrivalKind {
-    /// The old home has sealed it: the copy opens at once.
+    /// The old primary has sealed the volume, so the standby is promoted at once.
     Move = 1,
-    /// The old home is silent or has lost the data: the copy opens after the holder's word.
+    /// The old primary is unreachable or has lost the data. The standby is promoted once the lease
+    /// has expired.
     Failover = 2,
-    /// The same without a copy: a user has accepted an empty volume.
+    /// A failover without a copy: a user has accepted an empty volume.
     Empty = 3,
 }
 
@@ -108,7 +111,7 @@ pub enum ArrivalKind {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeVolumes {
     pub free_bytes: u64,
-    /// All named volumes of the node, kept ones included.
+    /// All named volumes on the node, including retained ones.
     pub local: Vec<LocalVolume>,
     /// One for each volume of the cluster that the node has anything of, or an order for.
     pub replicas: Vec<ReplicaReport>,
@@ -125,28 +128,30 @@ pub struct LocalVolume {
     pub size_bytes: Option<u64>,
     /// It is mounted from elsewhere: tmpfs, nfs, cifs, a device or a bind.
     pub is_external: bool,
-    /// Of kept data: why it was put aside.
+    /// For a retained volume, why it was set aside.
     pub kept: Option<String>,
 }
 
-/// One node's part of a volume.
+/// A node's report on its copy of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaReport {
     pub id: VolumeId,
     pub name: String,
-    /// Of the data on this node.
+    /// The generation of the data on this node.
     pub generation: u64,
     pub state: ReplicaState,
-    /// Time since the last whole round was frozen; `None`: not known.
+    /// The time since the last complete sync was frozen, if known.
     pub copy_age: Option<Millis>,
-    /// Of a whole copy: that moment by the home's clock, for people only.
+    /// For a complete copy, that moment by the primary's clock. For display only.
     pub copy_of: Option<Timestamp>,
-    /// Of a holder: time since the home's last sign; `None`: none since this daemon began.
+    /// On a standby: the time since the primary was last heard from. `None` if it has not been
+    /// since this daemon started.
     pub home_silence: Option<Millis>,
-    /// Of a home: the pause and the bytes of the last round.
+    /// On a primary: the pause and the size of the last sync.
     pub pause: Option<Millis>,
     pub round_bytes: u64,
-    /// A lasting reason against copies, such as a user's container or a full disk. It ends a move.
+    /// A lasting problem that prevents replication, such as a standalone container or a full disk.
+    /// It cancels a move.
     pub problem: Option<String>,
     /// A remark for `volume ls`, such as that whole files are read.
     pub remark: Option<String>,
@@ -172,18 +177,18 @@ pub struct Scrub {
 pub enum ReplicaState {
     /// Containers may use it.
     Open,
-    /// Open, and a round of the move to this holder took less than a second.
+    /// Open, and a sync for the move to this standby took less than a second.
     CaughtUp { holder: NodeId },
-    /// The holder has the last round; `version` is that of the record that asked for it.
+    /// The standby has the final sync. `version` is that of the record that requested it.
     Sealed { version: u64 },
-    /// A copy without a whole round.
+    /// A copy that has not received a complete sync.
     Partial,
-    /// A copy that can be opened.
+    /// A copy that can be promoted.
     Whole,
 }
 
 impl Volume {
-    /// A record without a home.
+    /// A record without a primary.
     #[must_use]
     pub fn new(id: VolumeId, name: String, now: Timestamp) -> Self {
         Self {
@@ -211,13 +216,13 @@ impl Volume {
         }
     }
 
-    /// Reads the labels; wrong ones count as left out.
+    /// Parses the labels. Invalid ones are ignored.
     #[must_use]
     pub fn policy(&self) -> VolumePolicy {
         VolumePolicy::parse(&self.labels).unwrap_or_default()
     }
 
-    /// `true` if its tasks run only while a manager or the holder answers.
+    /// `true` if its tasks may only run while a manager or the standby responds.
     #[must_use]
     pub fn is_leased(&self) -> bool {
         self.holder.is_some() && self.policy().is_copied
@@ -312,7 +317,7 @@ impl NodeVolumes {
         self.local.iter().find(|local| local.name == name)
     }
 
-    /// Of the volume's home: `true` if the data is gone, and no user has removed it.
+    /// For the volume's primary: `true` if the data is gone although no user removed it.
     #[must_use]
     pub fn lacks_data(&self, volume: &Volume) -> bool {
         let has_failed = self.replica(volume.id).is_some_and(|one| one.failure.is_some());

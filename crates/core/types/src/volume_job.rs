@@ -87,7 +87,7 @@ pub enum VolumeAction {
         at: Option<Timestamp>,
         name: Option<String>,
     },
-    /// Exchanges the data with that of a kept volume on the home.
+    /// Swaps the data with that of a retained volume on the primary.
     Use {
         kept: String,
     },
@@ -97,7 +97,7 @@ pub enum VolumeAction {
     Prune,
 }
 
-/// The end of a job, in words for the user.
+/// The result of a job, as a message for the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobOutcome {
     pub number: u64,
@@ -124,7 +124,7 @@ pub struct Findings {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PruneResult {
     Done,
-    /// Somebody else has locked the repository.
+    /// Another process has locked the repository.
     Busy,
     Failed(String),
 }

@@ -1,7 +1,6 @@
-//! The volumes that the tasks of a service follow.
+//! Works out which volumes the tasks of a service follow, and validates the labels of those mounts.
 //!
-//! Owns: which mounts count, their names by slot, and the check of their labels.
-//! Does not know: where a volume is. Invariant: tasks of different slots never follow one volume.
+//! Tasks in different slots never follow the same volume.
 
 use crate::volume_policy::{COPIES, FOLLOW, parse_follow};
 use crate::{
@@ -41,11 +40,9 @@ impl ServiceSpec {
         })
     }
 
-    /// Checks the labels of volumes. It is no part of [`Self::check`], which also judges what
-    /// earlier releases have stored with such labels.
-    ///
-    /// # Errors
-    /// Names a label that is wrong, or that could have no effect on this service.
+    /// Validates the volume labels, and rejects those that could have no effect on this service.
+    /// This is separate from [`Self::check`], which must also accept specs that earlier releases
+    /// stored with such labels.
     pub fn check_volumes(&self, level: u32) -> Result<(), Fault> {
         parse_follow(&self.labels)?;
         for mount in &self.task.container.mounts {

@@ -1,7 +1,5 @@
-//! The labels of a volume: copies and backups.
-//!
-//! Owns: their names, defaults and the form of their values. Does not know: how they are followed.
-//! Invariant: a label that would have no effect is refused.
+//! Parses the volume labels that configure replication and backups. A label that would have no
+//! effect is rejected.
 
 use base::Millis;
 
@@ -37,17 +35,18 @@ pub const RETRY_LONGEST: Millis = Millis::from_secs(3_600);
 /// meanwhile are marked, so that a restore skips them.
 pub const EMPTY_START_PERIOD: Millis = Millis::from_secs(24 * 3_600);
 
-/// A task with a copied volume is killed this long after the last question that was answered.
+/// A task with a replicated volume is killed this long after the last acknowledged request was
+/// sent.
 pub const LEASE: Millis = Millis::from_secs(15);
-/// The lease by a clock that runs 5 % faster.
+/// How long the standby promises not to take over: the lease, plus 5 % for clock drift.
 pub const WORD: Millis = Millis(15_750);
 
 const MAX_LOSS_DEFAULT: Millis = Millis::from_secs(30);
-/// Signs of life are a second apart, so that a loss is not known more exactly.
+/// Heartbeats are a second apart, so the loss can't be bounded more tightly.
 const MAX_LOSS_MIN: Millis = Millis::from_secs(3);
 const ROUND_PERIOD_MAX: Millis = Millis::from_secs(10);
 
-/// The labels of a volume, read.
+/// The parsed labels of a volume.
 #[derive(Clone, Debug, PartialEq)]
 pub struct VolumePolicy {
     pub follows: bool,
@@ -71,7 +70,7 @@ pub struct BackupPolicy {
     pub verify_command: Option<String>,
 }
 
-/// Numbers of hours, days, weeks, months and years of which the last backup is kept.
+/// For how many hours, days, weeks, months and years the last backup of each is kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BackupKeep {
     pub hours: u32,
@@ -108,8 +107,7 @@ impl VolumePolicy {
         [FOLLOW, COPIES, MAX_LOSS, BACKUP].contains(&label) || OF_BACKUPS.contains(&label)
     }
 
-    /// # Errors
-    /// Names the label, and what would be right.
+    /// Fails with an error that names the invalid label.
     pub fn parse(labels: &Labels) -> Result<Self, Fault> {
         let is_copied = match labels.get(COPIES).map(String::as_str) {
             None | Some("0") => false,
@@ -136,7 +134,7 @@ impl VolumePolicy {
         }
     }
 
-    /// Time between two rounds.
+    /// The time between two syncs.
     #[must_use]
     pub fn round_period(&self) -> Millis {
         Millis(self.max_loss.0 / 3).min(ROUND_PERIOD_MAX)

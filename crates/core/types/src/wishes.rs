@@ -1,10 +1,7 @@
-//! What labels ask of the managers, beyond docker's fields.
+//! Shoal's extensions to Docker's specs, such as dependencies and schedules.
 //!
-//! Owns: their names, and the form of their values. They are labels so that every client can set
-//! them: docker's command, its SDKs, and Compose files.
-//! Does not know: how any of it is done.
-//! Invariant: a value that makes no sense is refused where it enters, so that later it counts as
-//! left out.
+//! They are labels so that every client can set them: the Docker CLI, its SDKs and Compose files.
+//! Invalid values are rejected when a spec is submitted, and ignored when a stored spec is read.
 
 use base::Millis;
 
@@ -16,7 +13,7 @@ use crate::{
 
 /// Other services that have to be ready before the first task: `db:healthy,migrate:completed`.
 pub const DEPENDS_ON: &str = "shoal.depends-on";
-/// When a job runs, in the words of cron.
+/// A job's cron schedule.
 pub const SCHEDULE: &str = "shoal.schedule";
 pub const TIME_ZONE: &str = "shoal.timezone";
 /// How long a new task may take until it runs; then the update has failed.
@@ -28,14 +25,14 @@ pub const STOPPED: &str = "shoal.stopped";
 /// Finished tasks of a job that are kept: a number, and for how long.
 pub const KEEP_FINISHED: &str = "shoal.keep-finished";
 pub const KEEP_FINISHED_FOR: &str = "shoal.keep-finished-for";
-/// Of a container: a node without managers stops it after this long, and nobody starts another
-/// one before.
+/// On a container: a node that has lost the managers stops it after this long, and no replacement
+/// starts before then.
 pub const ISOLATION_STOP: &str = "shoal.isolation-stop";
-/// Of a node: when its drain ends, whether there are replacements or not.
+/// On a node: when its drain ends, with or without replacements.
 pub const DRAIN_DEADLINE: &str = "shoal.drain-deadline";
-/// Of a node, `true`: it builds images for the managers.
+/// On a node, `true`: it builds images for the managers.
 pub const BUILDER: &str = "shoal.builder";
-/// Of the cluster, `off`: images that are built or loaded on a worker stay on that worker.
+/// On the cluster, `off`: images that are built or loaded on a worker stay there.
 pub const WORKER_IMAGES: &str = "shoal.worker-images";
 
 /// Condition that another service must meet before a dependent one starts.
@@ -59,7 +56,7 @@ impl Readiness {
         }
     }
 
-    /// Compose's words are known too.
+    /// Also accepts Compose's names.
     fn from_name(name: &str) -> Option<Self> {
         match name {
             "started" | "service_started" => Some(Self::Started),
@@ -84,7 +81,7 @@ impl ServiceSpec {
         parse_dependencies(list).unwrap_or_default()
     }
 
-    /// The names that a dependency may mean: one of the same stack first.
+    /// The service names that a dependency may refer to. A service in the same stack comes first.
     pub fn names_of<'a>(&self, dependency: &'a Dependency) -> impl Iterator<Item = String> + 'a {
         let stack = self.labels.get("com.docker.stack.namespace");
         let own = stack.map(|stack| format!("{stack}_{}", dependency.service));
@@ -185,7 +182,7 @@ impl ServiceSpec {
 }
 
 impl ContainerSpec {
-    /// After so long without managers its node stops it; `None`: it runs on.
+    /// How long the container may run without managers. `None` means indefinitely.
     #[must_use]
     pub fn isolation_stop(&self) -> Option<Millis> {
         duration(&self.labels, ISOLATION_STOP)

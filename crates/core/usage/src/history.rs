@@ -1,7 +1,5 @@
-//! The history of one node.
-//!
-//! Owns: a fixed number of points for each service and for their sum.
-//! Does not know: other nodes. Invariant: a point is the mean over the measured part of its time.
+//! A node's usage history: a fixed number of points per service, and for their sum. Each point is
+//! the mean over the measured part of its interval.
 
 use std::collections::BTreeMap;
 
@@ -77,7 +75,7 @@ impl History {
         Report { step_ms, last_ms: self.last.saturating_mul(step_ms), points, services }
     }
 
-    /// A clock that was set back takes the points with it.
+    /// If the clock was set back, the points move back with it.
     fn advance(&mut self, number: u64) {
         let steps = number.saturating_sub(self.last).min(POINTS as u64) as usize;
         self.last = number;

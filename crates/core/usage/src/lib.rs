@@ -1,8 +1,7 @@
-//! Usage of services over time: processor, memory, new connections and traffic.
+//! Tracks the CPU, memory, connections and traffic of services over time.
 //!
-//! Owns: rates from the counters of containers, a node's history of them, and the sum of nodes.
-//! Does not know: where counters are read, or how nodes are asked.
-//! Invariant: a time in which nothing was measured is a gap, never a zero.
+//! Each node turns container counters into rates and keeps a history, and the leader adds up the
+//! nodes. A period without measurements is a gap, never a zero.
 
 mod history;
 mod meter;

@@ -1,7 +1,5 @@
-//! Rates of services from the counters of their containers.
-//!
-//! Owns: the previous reading. Does not know: history.
-//! Invariant: counts from before the previous reading never enter a sample.
+//! Turns container counters into per-service rates. Only counts since the previous reading enter a
+//! sample.
 
 use std::collections::BTreeMap;
 

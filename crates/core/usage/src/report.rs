@@ -1,7 +1,5 @@
-//! Usage as nodes and the leader tell it.
-//!
-//! Owns: its form, and adding it up. Does not know: how it is kept.
-//! Invariant: points are added by their time, not by their place in a list.
+//! The usage reports that nodes and the leader return. Reports are added by the time of each point,
+//! not by its position.
 
 use std::collections::BTreeMap;
 
@@ -87,7 +85,7 @@ impl From<Load> for [f32; 4] {
 }
 
 impl Report {
-    /// A report of nothing, which ends now.
+    /// An empty report that ends now.
     #[must_use]
     pub fn empty(span: Span, now: Timestamp) -> Self {
         let step_ms = span.step_ms();

@@ -1,9 +1,10 @@
-//! The rows of the table of fields.
+//! One row for every field of the Compose specification.
 //!
-//! Owns: every field of the specification. `to` has the effect on a container, then on a service;
-//! without it both are `Translated`. Paths of a service's fields begin at the body of
-//! `/containers/create`, and at `ContainerSpec`; those in a list or map at the item's own object.
-//! Invariant: rows stand in the order of Compose's JSON, which its hashes depend on.
+//! `to` gives a field's effect on a container and then on a service; the default for both is
+//! `Translated`. The paths of service fields start at the body of `/containers/create` and at
+//! `ContainerSpec`. Paths in a list or map start at the item.
+//!
+//! The rows must stay in the order of Compose's JSON, because its hashes depend on it.
 
 use super::Effect::{self, Copied, Refused, Translated, Unused};
 use super::Form::{

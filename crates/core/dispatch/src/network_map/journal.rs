@@ -1,9 +1,7 @@
-//! The parts of one network, in the order of their last changes.
+//! The parts of one network, ordered by their last change.
 //!
-//! Owns: the parts, when each changed, what is gone, whom new connections may go to.
-//! Does not know: how a part is derived from the store.
-//! Invariant: every part, and every removal that a session may not have heard of, stands in the
-//! log exactly once, at its last change.
+//! Every part appears in the log exactly once, as does every removal that a session may not have
+//! seen yet.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +10,11 @@ use types::{NetworkMapUpdate, NetworkPart, NodeId, PeerPart, ServiceId, ServiceP
 
 use super::parts;
 
-/// Removals remembered for sessions that have not heard of them; a session that missed an older
-/// one is told everything anew.
+/// Removals that are kept for lagging sessions. A session that missed an older one gets a full
+/// update.
 const REMOVALS_MAX: usize = 50_000;
 
-/// Part of a network's directory that a change was about.
+/// Identifies the part that changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Key {
     Network,
@@ -32,22 +30,23 @@ struct Versioned<T> {
     part: T,
 }
 
-/// Of a task, what decides about new connections; its addresses and names are read when told.
+/// The state of a task that decides whether it gets new connections. Its addresses and names are
+/// read when it is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) node: NodeId,
-    /// Of the node; zero: it has none, or is gone, and nothing leads there.
+    /// The node's number. Zero if it has none or is gone, so that nothing routes there.
     pub(crate) number: u32,
     pub(crate) service: Option<ServiceId>,
-    /// Version of a guest, whose names and addresses may change; zero for a task.
+    /// The version of an external endpoint, whose names and addresses can change. Zero for a task.
     pub(crate) version: u64,
-    /// It runs and is to go on running.
+    /// The task is running and should keep running.
     pub(crate) running: bool,
-    /// Its node is silent.
+    /// Its node is suspected.
     pub(crate) suspected: bool,
 }
 
-/// Of one service: how many could serve, and how many of them are on silent nodes.
+/// How many of a service's tasks could serve, and how many of those are on suspected nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Counts {
     running: u32,
@@ -55,13 +54,14 @@ struct Counts {
 }
 
 impl Counts {
-    /// All that could serve are on silent nodes: then silence does not count.
+    /// If every candidate is on a suspected node, suspicion is ignored so that the service keeps
+    /// some endpoints.
     fn all_suspected(self) -> bool {
         self.running == self.suspected
     }
 }
 
-/// One network.
+/// The journal of one network.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     network: Option<Versioned<NetworkPart>>,
@@ -81,7 +81,7 @@ impl Journal {
         self.peers.keys().copied()
     }
 
-    /// Sessions that were told less have missed removals.
+    /// Sessions that are behind this point have missed removals.
     pub(crate) fn floor(&self) -> u64 {
         self.floor
     }
@@ -108,7 +108,7 @@ impl Journal {
         true
     }
 
-    /// A member whose address is not known yet is none that others could be told of.
+    /// A member isn't announced to others until its address is known.
     pub(crate) fn set_peer(&mut self, node: NodeId, part: Option<PeerPart>, at: u64) -> bool {
         let old = self.peers.get(&node);
         if old.is_some_and(|kept| kept.part == part) {
@@ -183,8 +183,8 @@ impl Journal {
         }
     }
 
-    /// Counts a change of one task; when that changes whether silence counts, all tasks of the
-    /// service on silent nodes have changed.
+    /// Updates the counts for one task. If that changes whether suspicion applies, all of the
+    /// service's tasks on suspected nodes are logged as changed.
     fn recount(&mut self, old: Option<Entry>, new: Option<Entry>) {
         let Some(service) = old.or(new).map(|entry| entry.service) else { return };
         let counts = self.counts.entry(service).or_default();
@@ -224,8 +224,8 @@ impl Journal {
         }
     }
 
-    /// `true` if `node` may open connections to a task. To its own tasks it always may: when it is
-    /// silent, the fault lies between it and this manager.
+    /// `true` if `node` may open connections to a task. It always may to its own tasks: if it is
+    /// suspected, the problem lies between it and this manager.
     fn serves(&self, entry: &Entry, node: NodeId) -> bool {
         let counts = self.counts.get(&entry.service).copied().unwrap_or_default();
         entry.running && (!entry.suspected || entry.node == node || counts.all_suspected())
@@ -247,7 +247,7 @@ impl Journal {
         }
     }
 
-    /// Forgets the older half, so that it is not done again at once.
+    /// Drops the older half of the removals, so that this doesn't run again at once.
     fn forget_oldest(&mut self) {
         let mut ages: Vec<(u64, Key)> = self.gone.iter().map(|(key, at)| (*at, *key)).collect();
         ages.sort_unstable();
@@ -258,7 +258,7 @@ impl Journal {
         }
     }
 
-    /// Appends what a node that was told up to `told` does not know; `None`: it knows nothing.
+    /// Appends the changes after `told` to the update, or everything if `told` is `None`.
     pub(crate) fn tell(
         &self,
         view: &Snapshot,
@@ -268,7 +268,7 @@ impl Journal {
     ) {
         let Some(network) = &self.network else { return };
         let (id, from) = (network.part.id, told.map_or(0, |told| told + 1));
-        // Of a network that each node makes for itself, a node needs only its own guests.
+        // For a per-node network, a node only needs its own external endpoints.
         let concerns = |key: &Key| match key {
             _ if !network.part.driver.is_of_nodes() => true,
             Key::Network => true,

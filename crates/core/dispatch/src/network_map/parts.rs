@@ -1,7 +1,4 @@
-//! The parts of the network map, made of the snapshot.
-//!
-//! Owns: what of a network, a node, a service and a task others are told.
-//! Does not know: who is told what. Invariant: a function of the snapshot.
+//! Builds the parts of the network map from a snapshot.
 
 use std::net::IpAddr;
 
@@ -14,7 +11,7 @@ use types::{
 
 use super::journal::Entry;
 
-/// Characters of a task's id by which it is known, as docker's short ids.
+/// Characters of a task's id by which it is known, as Docker's short ids.
 const SHORT_ID_CHARS: usize = 12;
 
 /// `None` until it has a number.
@@ -122,7 +119,7 @@ pub(super) fn services(service: &Service, ingress: Option<NetworkId>) -> Vec<Ser
     all
 }
 
-/// Where a task or a guest sits, and whether it serves.
+/// Where a task or external endpoint is, and whether it serves.
 pub(super) struct Seat {
     pub(super) node: NodeId,
     number: u32,
@@ -139,7 +136,8 @@ impl Seat {
     }
 }
 
-/// `None` for a task that nobody can send to: without networks, without a node, or over.
+/// Returns `None` for a task that can't receive traffic: it has no network or no node, or has
+/// exited.
 pub(super) fn seat(view: &Snapshot, id: TaskId) -> Option<Seat> {
     if let Some(guest) = view.guest(id) {
         let (node, version) = (guest.node, guest.version);
@@ -197,7 +195,7 @@ pub(super) fn endpoint(
     Some(EndpointPart {
         network,
         task: id,
-        // There its service is nobody.
+        // On a network that was connected later, the task belongs to no service.
         service: connection.is_none().then_some(task.service),
         node,
         number: view.node(node).map_or(0, |node| node.number),
@@ -208,7 +206,7 @@ pub(super) fn endpoint(
     })
 }
 
-/// Of the container first, since a reverse query is answered with it.
+/// The container's name comes first, because it answers reverse lookups.
 fn names(view: &Snapshot, task: &Task) -> Vec<String> {
     let id = task.id.to_string();
     let short = id[..SHORT_ID_CHARS].to_owned();

@@ -1,4 +1,4 @@
-//! What stands on a service because of what nodes say of ports and paths.
+//! Tests the reasons that a service gets from port conflicts and broken paths.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -65,7 +65,7 @@ fn port(mode: PublishMode, host: &str) -> PortSpec {
     PortSpec { target: 80, published: 8_080, mode, host, ..PortSpec::default() }
 }
 
-/// Codes, counts and words, for a service that publishes these ports.
+/// The codes, counts and messages for a service that publishes these ports.
 fn said(
     view: &Snapshot,
     service: &str,

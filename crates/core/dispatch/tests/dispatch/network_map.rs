@@ -1,5 +1,5 @@
-//! What nodes are told of their networks: after any history of increments a node knows what one
-//! full update would tell it, and silence empties no service.
+//! Tests that any series of incremental updates equals a full update, and that suspicion never
+//! leaves a service without endpoints.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -26,7 +26,7 @@ struct World {
     next_address: u32,
 }
 
-/// Copy of the directory that one node has.
+/// One node's copy of the network map.
 #[derive(Debug, Default, PartialEq)]
 struct NodeCopy {
     own: Option<OwnPart>,
@@ -204,7 +204,7 @@ impl World {
         self.apply(Author::Dispatch, Change::ReportTasks(vec![(task, status)]));
     }
 
-    /// Tells every session, and compares what its node knows with what a full update tells.
+    /// Updates every session, and compares its node's copy with a full update.
     fn tell(&mut self) {
         let touched = self.network_map.take_touched();
         for (node, (heard, known)) in &mut self.sessions {
@@ -221,7 +221,7 @@ impl World {
         }
     }
 
-    /// Nobody is told anything at a node that is gone.
+    /// A removed node gets no more updates.
     fn remove_node(&mut self, name: &str) {
         self.apply(Author::Api, Change::RemoveNode(node_id(name)));
         self.sessions.remove(&node_id(name));
@@ -306,7 +306,7 @@ fn keys_are_told_on_encrypted_networks_only_and_go_with_their_node() {
     assert_eq!(key_of(&world, "a", secret, "c"), None, "it is not on that network");
     assert_eq!(key_of(&world, "c", plain, "b"), Some(None));
 
-    // Everybody is told that new keys are wanted, and each key as soon as it is said.
+    // Every node learns that new keys are wanted, and gets each key as soon as it is reported.
     world.apply(Author::Api, Change::RotateNetworkKey { expect: 1 });
     world.tell();
     for node in NODES {

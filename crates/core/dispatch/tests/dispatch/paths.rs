@@ -1,4 +1,4 @@
-//! What is said of paths between nodes, made of what each of them has found.
+//! Tests the diagnosis of paths between nodes.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -57,7 +57,7 @@ fn check(paths: Vec<PathCheck>) -> NetworkCheck {
     NetworkCheck { network: NETWORK, problems: Vec::new(), paths, strangers: Vec::new() }
 }
 
-/// All see all.
+/// Reports in which every node reaches every other.
 fn answers() -> BTreeMap<NodeId, Answer> {
     let of = |own: &str, peers: [&str; 2]| (node_id(own), Ok(check(peers.map(good).to_vec())));
     [of("a", ["b", "c"]), of("b", ["a", "c"]), of("c", ["a", "b"])].into()
@@ -72,7 +72,7 @@ fn path_to<'a>(
     check.paths.iter_mut().find(|path| path.node == node_id(peer)).unwrap()
 }
 
-/// Lists the faults that were found, as `node[>peer]: words`.
+/// Lists the problems as `node[>peer]: message`.
 fn wrong(view: &Snapshot, answers: &BTreeMap<NodeId, Answer>) -> Vec<String> {
     let name = |id: NodeId| view.node(id).unwrap().hostname().to_owned();
     let network = view.network(NETWORK).unwrap();
@@ -155,7 +155,7 @@ fn a_tunnel_without_answers_is_named_with_what_is_known_of_it() {
             ),
         ]
     );
-    // The other side says what became of it.
+    // The other side reports what happened to the packets.
     let drops = BTreeMap::from([("wrong-key".to_owned(), 3)]);
     *path_to(&mut all, "b", "a") = silent("a", TunnelCheck { drops, ..none.clone() });
     let told = wrong(&view, &all);
@@ -165,7 +165,7 @@ fn a_tunnel_without_answers_is_named_with_what_is_known_of_it() {
     *path_to(&mut all, "a", "b") = silent("b", old);
     let told = wrong(&view, &all);
     assert!(told[0].contains("though its last handshake is 61 s old"), "{told:?}");
-    // What the node itself knows comes first, also where packets pass.
+    // The node's own diagnosis comes first, even if packets get through.
     let trouble = TunnelCheck { trouble: "the device is down".into(), ..none };
     *path_to(&mut all, "a", "b") = PathCheck { tunnel: Some(trouble), ..good("b") };
     assert_eq!(wrong(&view, &all)[0], "a>b: the device is down");
@@ -197,7 +197,7 @@ fn a_translated_address_is_named_on_both_sides() {
         assert!(text.contains("NAT between the nodes: b sees packets from 198.51.100.7"), "{text}");
         assert!(text.contains("none from 192.0.2.1 of a"), "{text}");
     }
-    // Where every peer answers, it is somebody else.
+    // If every peer responds, the sender must be another host.
     let mut all = answers();
     all.get_mut(&node_id("b")).unwrap().as_mut().unwrap().strangers = vec![elsewhere];
     let told = wrong(&view, &all);
@@ -238,7 +238,7 @@ fn a_condition_names_the_peer_and_nothing_that_changes() {
     );
     assert_eq!(path_condition(&view, &[]), None);
     assert_eq!(paths_on(&view, network, &all[1..]), ["c: packets of 1450 bytes do not pass"]);
-    // Silence is that of the peer, on whichever network it was watched; a size is that of one.
+    // An unresponsive peer affects all networks, while a size limit only affects one.
     let elsewhere = NetworkId(Id::from_u128(78).unwrap());
     let all = all.map(|bad| BadPath { network: elsewhere, ..bad });
     assert_eq!(paths_on(&view, network, &all), ["b: no answer over the data path"]);

@@ -1,6 +1,4 @@
-//! Planning of COPY and ADD.
-//!
-//! Owns: the kind of each source, and the destination. Does not know: files.
+//! Plans COPY and ADD: classifies each source and resolves the destination.
 
 use base::path::clean;
 
@@ -145,7 +143,7 @@ fn remote(source: &str, args: &CopyArgs) -> Result<Option<(Work, String)>, Strin
     Ok(Some((Work::Download { url: source.to_owned(), name: name.clone(), checksum }, name)))
 }
 
-/// The last name of a path, which is safe to make in a directory.
+/// The last component of a path, which is safe to create in a directory.
 pub(super) fn file_name(path: &str) -> String {
     let path = clean(&format!("/{path}"));
     path.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or("__unnamed__").to_owned()

@@ -1,8 +1,6 @@
-//! The scope before the first FROM.
+//! The scope before the first FROM: predefined arguments, and the image and platform of every FROM.
 //!
-//! Owns: the predefined arguments, and image and platform of every FROM.
-//! Does not know: what an image's name stands for.
-//! Invariant: a stage sees none of these variables until it names them in an ARG.
+//! A stage sees none of these variables until it declares them with ARG.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +17,7 @@ use crate::{Dockerfile, Platform};
 pub(super) struct Globals {
     pub(super) variables: Variables,
     pub(super) arguments: BTreeMap<String, Argument>,
-    /// One a stage.
+    /// One per stage.
     pub(super) bases: Vec<Base>,
     /// The variables as they would be without `--build-arg`.
     defaults: Variables,

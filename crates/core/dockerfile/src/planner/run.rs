@@ -1,7 +1,6 @@
-//! Planning of RUN.
+//! Plans RUN: its command line, environment and mounts.
 //!
-//! Owns: the command line, its environment and its mounts. Does not know: containers.
-//! Invariant: proxy arguments that no ARG names reach neither the cache key nor the history.
+//! Proxy arguments that no ARG declares stay out of the cache key and the history.
 
 use super::copy::file_name;
 use super::{Planner, StageState};

@@ -1,8 +1,7 @@
-//! Planning of one stage, instruction by instruction.
+//! Plans one stage, instruction by instruction, including inherited settings, ONBUILD, ARG and the
+//! history.
 //!
-//! Owns: what a stage inherits, ONBUILD, ARG, the history, and the names of its steps.
-//! Does not know: the options of COPY and RUN.
-//! Invariant: each layer has one entry in the history, in the same order.
+//! Each layer has one history entry, in the same order.
 
 use std::collections::BTreeMap;
 
@@ -305,7 +304,7 @@ fn marked((shown, change): (String, Change)) -> (String, Option<Change>) {
     (shown + " # buildkit", Some(change))
 }
 
-/// The ONBUILD instructions of the base, placed at the FROM that sets them off.
+/// Takes the base image's ONBUILD instructions, and attributes them to the FROM line.
 fn take_triggers(scope: &mut Scope, lines: Lines) -> Result<Vec<Instruction>, Error> {
     let all = Instruction::parse_all(&scope.list("OnBuild").join("\n"));
     let mut all = all.map_err(|error| lines.error(format!("ONBUILD of the base: {error}")))?;

@@ -1,4 +1,4 @@
-//! Lives of a container in words, and random ones that are interrupted between any two steps.
+//! Scripted and random container lifecycles, interrupted between any two steps.
 
 use base::IdSource;
 

@@ -1,4 +1,4 @@
-//! Nodes that are lost, and come back.
+//! Tests for nodes that are lost and come back.
 
 use state::Change;
 use testkit::fixture;
@@ -6,7 +6,7 @@ use types::TaskState;
 
 use super::{check, plan};
 
-/// Its only task runs on a node that is lost, as far as anybody has heard.
+/// The service's only task was last seen running on a node that is now lost.
 fn lost(more: &str) -> String {
     format!(
         "now 12:00:00
@@ -18,7 +18,7 @@ fn lost(more: &str) -> String {
     )
 }
 
-/// The same, and the node is there again.
+/// Like [`lost`], after the node has returned.
 fn back(more: &str) -> String {
     lost(more).replace("a down", "a ready")
 }
@@ -95,6 +95,6 @@ fn a_replacement_that_fails_is_tried_again_after_its_delay() {
          reason web task-failing x1 task web.1 keeps ending: the task has ended
          wake 12:00:40";
     check(&text, again);
-    // Of a drained node too, where the older task does the work meanwhile.
+    // This also holds for a drained node, where the older task keeps serving meanwhile.
     check(&text.replace("a down", "a ready drain=60s"), again);
 }

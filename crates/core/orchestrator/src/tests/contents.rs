@@ -1,4 +1,4 @@
-//! Secrets and configs that change.
+//! Tests for secrets and configs whose content changes.
 
 use std::sync::Arc;
 

@@ -68,7 +68,7 @@ fn tasks_of_an_earlier_run_stop_and_stay_with_the_finished_ones() {
          shutdown web.1 web.1 web.1
          delete web.1",
     );
-    // A history of five for each slot is that of services that do not end.
+    // The history limit of five per slot doesn't apply to jobs.
     let many = "\ntask web.1 @a complete desired=shutdown age=60s rev=old".repeat(9);
     check(&(job("", "") + &many), "create web.1 running");
 }

@@ -1,4 +1,4 @@
-//! Drained nodes, nodes that are gone, and even distributions.
+//! Tests for draining, fencing and rebalancing.
 
 use super::check;
 
@@ -85,7 +85,7 @@ fn a_fenced_task_waits_for_whatever_was_in_its_slot() {
          task web.1 @b ready desired=ready age=20s"
     );
     check(&removed, "wake 12:00:53");
-    // However long it takes a node that is there to stop it.
+    // On a reachable node, it waits however long the stop takes.
     let slow = format!(
         "{text}
          task web.1 @b running desired=shutdown age=3600s

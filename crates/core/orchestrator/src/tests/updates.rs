@@ -34,7 +34,7 @@ fn as_many_are_replaced_at_a_time_as_the_service_allows() {
     );
 }
 
-/// With it the slot has none, as if it had run.
+/// Replacing it leaves the slot without a task, as if it had been running.
 #[test]
 fn a_task_that_was_about_to_run_counts_as_one_that_is_replaced() {
     let text = "now 12:00:00
@@ -49,7 +49,7 @@ fn a_task_that_was_about_to_run_counts_as_one_that_is_replaced() {
     check(text, "wake 12:09:59");
 }
 
-/// Its predecessor has ended, so the slot is the one that may be away.
+/// Its predecessor has exited, so this slot uses up the parallelism.
 #[test]
 fn an_update_waits_for_a_successor_that_is_told_to_run_just_now() {
     let text = "now 12:00:00
@@ -70,7 +70,7 @@ fn a_successor_that_starts_first_has_its_predecessor_beside_it() {
     check(&text, "create web.1 running\nnote updating web 3 slots left");
     let starting = format!("{text}\ntask web.1 @a starting age=3s");
     check(&starting, "wake 12:09:57");
-    // One that ends at once has taken nothing away.
+    // A replacement that exits at once has not displaced its predecessor.
     check(&format!("{text}\ntask web.1 @a running age=0s ran=0s"), "wake 12:00:01");
     let running = format!("{text}\ntask web.1 @a running age=3s ran=3s");
     check(
@@ -137,7 +137,7 @@ fn a_successor_that_cannot_be_beside_its_predecessor_gets_its_place_after_a_whil
     check(&text.replace("AGE", "5s"), "shutdown web.1\nwake 12:09:55");
 }
 
-/// Its node may be ahead of its reports: a stop would take away what runs.
+/// Its node may be ahead of its reports, so stopping it could stop a running task.
 #[test]
 fn a_task_that_nobody_has_heard_of_yet_may_run_too() {
     let text = with("update.order=start-first replicas=1").replace(
@@ -150,7 +150,7 @@ fn a_task_that_nobody_has_heard_of_yet_may_run_too() {
     check(&format!("{text}\ntask web.1 @a starting age=3s"), "wake 12:09:57");
 }
 
-/// One at a time would otherwise be none at all.
+/// Otherwise a parallelism of one would block the update completely.
 #[test]
 fn a_slot_that_keeps_failing_holds_nothing_up_where_failures_do_not_count() {
     let text = format!(
@@ -205,7 +205,7 @@ fn the_next_slot_waits_for_the_delay() {
     );
 }
 
-/// All tasks are new; the last one runs for as long as told.
+/// All tasks are new, and the last one has run for `age`.
 fn last(age: &str, settings: &str) -> String {
     with(settings).replace("rev=old", "age=60s ran=60s").replace(
         "task web.3 @a running age=60s ran=60s",
@@ -238,7 +238,7 @@ fn one_failure_pauses_where_none_is_allowed() {
              {REASON}"
         ),
     );
-    // What ran for longer than it is watched does not fail by the update.
+    // A task that outlasted the monitor period doesn't fail the update.
     let late = failing("restart=none").replace("ran=2s", "ran=6s");
     check(
         &late,

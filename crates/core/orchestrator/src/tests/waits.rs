@@ -1,4 +1,4 @@
-//! Services that wait for others, and those that are stopped.
+//! Tests for service dependencies and stopped services.
 
 use super::check;
 

@@ -1,8 +1,6 @@
-//! Applies connections of running tasks to further networks.
+//! Applies `network connect` and `network disconnect` for running tasks.
 //!
-//! Owns: who may be connected to what, and that what is let go of rests.
-//! Does not know: who asked. Invariant: a connection is gone with its task, and its addresses are
-//! held as any other's.
+//! A connection ends with its task. Its addresses are owned and quarantined like any others.
 
 use std::net::IpAddr;
 
@@ -76,7 +74,7 @@ impl Snapshot {
             return Err(missing("connection to network", &network));
         };
         let held: Vec<IpAddr> = match task.status.state.is_terminal() {
-            // They rest since then, or are somebody else's by now.
+            // These have been quarantined since then, or have a new owner.
             true => Vec::new(),
             false => connection.attachment.addresses().collect(),
         };
@@ -91,8 +89,8 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Why a network cannot be removed: a container that was connected is named as its user knows
-    /// it.
+    /// The error for removing a network that is in use. A connected container is named as its user
+    /// knows it.
     pub(crate) fn in_use_by(&self, name: &str, network: NetworkId, task: &Task) -> String {
         let connected = task.network.as_deref().and_then(|given| given.connection(network));
         match connected {

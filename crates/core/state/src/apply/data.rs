@@ -1,8 +1,6 @@
-//! Applies changes of secrets and configs.
+//! Applies changes to secrets and configs.
 //!
-//! Owns: their names, and who keeps one from being removed.
-//! Does not know: who is given their content.
-//! Invariant: what a service refers to is there, under the name by which it refers to it.
+//! Every secret or config that a service refers to exists, under the name that the service uses.
 
 use std::sync::Arc;
 
@@ -74,7 +72,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Other labels change nothing; other content is for all that use it.
+    /// New labels affect no service. New content reaches every service that uses it.
     fn update_data(
         &mut self,
         stamp: Stamp,
@@ -110,7 +108,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Tasks that cannot take new content where they are get successors with it.
+    /// Replaces the tasks that can't receive new content in place.
     fn replace_users(
         &mut self,
         stamp: Stamp,
@@ -158,7 +156,7 @@ impl Snapshot {
             .filter(move |service| service.spec.task.container.files().any(|file| file.id == id))
     }
 
-    /// Refuses a service that refers to what is not there.
+    /// Rejects a service that refers to a missing secret or config.
     pub(crate) fn check_files(&self, spec: &ServiceSpec) -> Result<(), Refusal> {
         let container = &spec.task.container;
         let secrets = container.secrets.iter().map(|file| (DataKind::Secret, file));

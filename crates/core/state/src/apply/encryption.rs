@@ -1,9 +1,7 @@
-//! Keys of encrypted networks: what a node may say of its own, and how they are changed.
+//! Applies the WireGuard keys that nodes report, and key rotation.
 //!
-//! Owns: which of a node's keys are taken, the index of who has which, and the generation.
-//! Does not know: when keys should be changed; what a key is good for.
-//! Invariant: a key is one node's, and of the cluster's generation or of the one before. What a
-//! node says of itself may be a lie; it must not do harm to others.
+//! A key belongs to one node, and to the current generation or the one before. Nodes may lie about
+//! their keys, so a report must never harm another node.
 
 use std::sync::Arc;
 
@@ -32,9 +30,9 @@ impl Snapshot {
         self.with_node(stamp, id, events, |node| node.description = description)
     }
 
-    /// Returns the part of a node's report on its end of encrypted networks that is accepted. Keys
-    /// of other generations are skipped: the node is told the present one and makes another. If a
-    /// key belongs to another node, nothing is accepted: the peers could no longer tell the two
+    /// Returns the part of a node's WireGuard report that is accepted. Keys of other generations
+    /// are skipped, and the node generates a new key once it learns the current generation. If a
+    /// key belongs to another node, nothing is accepted, because peers could no longer tell the two
     /// apart.
     pub(crate) fn fitting(&self, id: NodeId, said: NodeEncryption) -> Option<NodeEncryption> {
         let taken = |key: &NetworkKey| {
@@ -44,7 +42,7 @@ impl Snapshot {
         (!fitting.keys.values().any(taken)).then_some(fitting)
     }
 
-    /// Keys of the next generation are wanted; those before the present one go.
+    /// Starts the next key generation, and drops keys older than the current one.
     pub(crate) fn rotate_network_key(
         &mut self,
         stamp: Stamp,
@@ -71,7 +69,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// Keeps who has which key.
+    /// Updates the index from keys to nodes.
     pub(crate) fn reindex_keys(&mut self, old: Option<&Node>, new: Option<&Node>) {
         let (was, is) = (old.and_then(encryption), new.and_then(encryption));
         if was.map(|said| &said.keys) == is.map(|said| &said.keys) {
@@ -95,7 +93,7 @@ pub(crate) fn encryption(node: &Node) -> Option<&NodeEncryption> {
     node.description.data_path.encryption.as_ref()
 }
 
-/// Without what is not of these times.
+/// Drops the keys of generations that are not in use.
 fn fitting_generation(mut said: NodeEncryption, generation: u32) -> NodeEncryption {
     said.keys.retain(|of, _| is_current(*of, generation));
     if !said.keys.contains_key(&said.sends_with) {
@@ -109,11 +107,11 @@ pub(crate) fn is_of_generation(said: &NodeEncryption, generation: u32) -> bool {
         && (said.sends_with == 0 || said.keys.contains_key(&said.sends_with))
 }
 
-/// So many generations that a node has a port for each.
+/// `true` for the generations in use. A node has one port for each.
 fn is_current(of: u32, generation: u32) -> bool {
     let before = limits::NETWORK_KEYS_PER_NODE_MAX as u32 - 1;
     of > 0 && (generation.saturating_sub(before)..=generation).contains(&of)
 }
 
-/// Of all zeros; it is a point of no use, and nobody's.
+/// The all-zero key, which is unusable and belongs to no node.
 const NO_KEY: NetworkKey = NetworkKey([0; NetworkKey::LENGTH]);

@@ -1,9 +1,7 @@
-//! Applies changes of networks, and what is given out on them.
+//! Applies changes to networks, and the allocations made on them.
 //!
-//! Owns: what may be given to whom, and the cursors of the circles.
-//! Does not know: how what is given was chosen; that is the allocator's.
-//! Invariant: an address, a port and an identifier have one holder; who asks for the one that
-//! somebody else has is refused whole.
+//! The allocator chooses addresses, ports and VNIs. This module ensures that each has a single
+//! owner, and rejects any change set that claims one in use.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,7 +17,7 @@ use types::{
 use crate::apply::{Stamp, born, missing, touch};
 use crate::{Change, Event, Holder, Refusal, Resting, Snapshot};
 
-/// Where the circle of a subnet goes on: network, place among its subnets, offset.
+/// Where the next address search starts: network, subnet index and offset.
 pub(crate) type Cursors = BTreeMap<(NetworkId, usize), u64>;
 
 impl Snapshot {
@@ -95,7 +93,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// A subnet or identifier that another network has, or asks for.
+    /// Rejects a subnet or VNI that another network has or has requested.
     fn check_subnets_asked(&self, spec: &NetworkSpec) -> Result<(), Refusal> {
         for network in self.net.networks.values() {
             let asked = spec.ipam.iter().filter_map(|pool| pool.subnet);
@@ -157,7 +155,8 @@ impl Snapshot {
         Ok(())
     }
 
-    /// It is to stop, and its node is lost: that learns of both when it is back, as with Swarm.
+    /// Such a task doesn't block removing a network. As in Swarm, its node learns of both when it
+    /// returns.
     fn is_left_behind(&self, task: &Task) -> bool {
         let is_lost = self.node_of(task).is_some_and(|node| node.is_lost());
         self.format_level() >= 3 && task.desired > TaskState::Running && is_lost
@@ -218,7 +217,7 @@ impl Snapshot {
             return Err(Refusal::Taken { what: what(), by: format!("network {}", own.id) });
         }
         let others = self.net.networks.values().filter(|network| network.id != own.id);
-        // What was not asked for by name is chosen where nobody is.
+        // A subnet that was not requested explicitly must overlap nothing.
         let asked = own.spec.ipam.iter().any(|pool| pool.subnet == Some(new.net));
         for network in others.filter(|other| !(asked && may_share(&own.spec, &other.spec))) {
             if nets_of(network).any(|net| nets_overlap(net, new.net)) {
@@ -339,7 +338,7 @@ impl Snapshot {
         Ok(())
     }
 
-    /// The place of the subnet that an address is given out of, when `holder` may have it.
+    /// Returns the index of the address's subnet, if `holder` may have the address.
     fn check_address(
         &self,
         network: NetworkId,
@@ -364,7 +363,7 @@ impl Snapshot {
         })
     }
 
-    /// The circle goes on behind what was taken out of it; fixed addresses are not of the circle.
+    /// The next search starts after an allocated address. Fixed addresses don't move the cursor.
     fn note_cursor(
         &self,
         cursors: &mut Cursors,
@@ -380,7 +379,7 @@ impl Snapshot {
         }
     }
 
-    /// Where a circle goes on concerns nobody: no event, no new version.
+    /// Cursors concern no watcher, so this emits no event and changes no version.
     pub(crate) fn move_cursors(&mut self, cursors: &Cursors) {
         for ((id, place), offset) in cursors {
             let Some(known) = self.net.networks.get(id) else { continue };
@@ -475,7 +474,8 @@ impl Snapshot {
         }
     }
 
-    /// A port of the mesh excludes any other use of it; those of mode host share nodes as they can.
+    /// A mesh port excludes every other use of that port. Host-mode ports may be shared, on
+    /// different nodes.
     fn check_port(&self, id: ServiceId, port: &PortSpec) -> Result<(), Refusal> {
         if port.published == 0 {
             return Ok(());
@@ -519,7 +519,7 @@ fn may_share(one: &NetworkSpec, other: &NetworkSpec) -> bool {
     one.may_overlap() && other.may_overlap()
 }
 
-/// A container that is on two networks could not say which of them an address is on.
+/// A container can't be on two networks that overlap, since an address would be ambiguous.
 pub(crate) fn check_apart<'a>(
     network: &Network,
     mut others: impl Iterator<Item = &'a Network>,

@@ -1,8 +1,6 @@
-//! Applies changes of services.
+//! Applies changes to services, their revisions and their restart histories.
 //!
-//! Owns: what becomes of a service, its revisions and its tallies.
-//! Does not know: what services are given of the network; that is `apply_network`.
-//! Invariant: a revision lives as long as a task or its service refers to it.
+//! A revision is kept as long as its service or a task refers to it.
 
 use std::sync::Arc;
 
@@ -82,12 +80,12 @@ impl Snapshot {
         self.check_files(spec)?;
         self.replace_spec(stamp, &old, spec, events, |s| {
             s.previous = Some(Arc::clone(&old.spec));
-            // Any change by a user lets an update go on that was paused.
+            // Any change by a user resumes a paused update.
             let paused = |update: &UpdateStatus| update.state.is_paused();
             if s.revision == stamp.index || s.update.as_ref().is_some_and(paused) {
                 s.update = None;
             }
-            // A job runs again with each change, but for one that has its times.
+            // A job runs again after each change, unless it has a schedule.
             if let Some(run) = first_run(stamp, spec) {
                 s.run = Some(run);
             }
@@ -129,7 +127,7 @@ impl Snapshot {
         })
     }
 
-    /// Another spec counts; its template is a new revision where it matters to tasks.
+    /// Replaces the spec, and adds a revision if the change affects tasks.
     fn replace_spec(
         &mut self,
         stamp: Stamp,
@@ -182,7 +180,7 @@ impl Snapshot {
         events: &mut Vec<Event>,
     ) -> Result<(), Refusal> {
         let known = self.services.get(&id).and_then(|service| service.run.as_ref());
-        // A user's change has begun another one.
+        // A user's change has started a new run meanwhile.
         if known.is_some_and(|known| known.revision != run.revision) {
             return Err(Refusal::OutOfDate { what: format!("the run of service {id}") });
         }
@@ -204,7 +202,7 @@ impl Snapshot {
         self.with_service(stamp, id, events, |s| s.balance = balance)
     }
 
-    /// A revision of its own tells the tasks of this run from those of others.
+    /// Each run gets its own revision, which tells its tasks from those of other runs.
     pub(crate) fn run_job(
         &mut self,
         stamp: Stamp,
@@ -285,7 +283,7 @@ impl Snapshot {
     }
 }
 
-/// Jobs run at once, unless they have their times.
+/// A job runs at once unless it has a schedule.
 fn first_run(stamp: Stamp, spec: &ServiceSpec) -> Option<JobRun> {
     (spec.mode.is_job() && !spec.is_scheduled()).then(|| run_of(stamp))
 }

@@ -1,7 +1,7 @@
-//! Applies changes about images, tasks and data that outlive a host.
+//! Applies the changes that help a cluster recover from lost hosts: shared images, volumes,
+//! backups, and adopting tasks after a restore.
 //!
-//! Owns: the adoption of tasks after a restore. Does not know: which tasks should be adopted.
-//! Invariant: an adopted task gives the orchestrator no reason to end it.
+//! An adopted task must give the orchestrator no reason to stop it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What `apply` guards, and that indexes are what a fresh derivation would give.
+//! Tests the invariants that `apply` enforces, and that the indexes match the tables.
 
 use std::sync::Arc;
 
@@ -88,7 +88,7 @@ fn what_was_decided_of_an_update_that_is_gone_is_refused() {
     apply(&mut view, Author::Api, vec![update]).unwrap();
     let refusal = apply(&mut view, Author::Orchestrator, vec![status(old)]).unwrap_err();
     assert!(matches!(refusal, Refusal::OutOfDate { .. }), "{refusal}");
-    // Managers of format 1 do not say what they decided for.
+    // Managers of format 1 don't record which revision they decided for.
     apply(&mut view, Author::Orchestrator, vec![status(0)]).unwrap();
 
     let run =
@@ -284,7 +284,7 @@ fn keys(of: &[(u32, u8)]) -> NetworkKeys {
     of.iter().map(|(generation, byte)| (*generation, NetworkKey([*byte; 32]))).collect()
 }
 
-/// Says keys, and gives what is taken of them with the generation that is sent with.
+/// Reports keys, and returns those that were accepted and the sending generation.
 fn say(
     view: &mut Snapshot,
     name: &str,
@@ -313,7 +313,8 @@ fn only_keys_of_these_times_are_taken() {
     let mut view = base();
     for (said, sends_with, want) in [
         (&[(1, 1)][..], 1, (&[(1, 1)][..], 1)),
-        // Of the future, of no time, and what is said to be sent with is none of them.
+        // Keys of a future or invalid generation are dropped, and so is a sending generation
+        // without a key.
         (&[(1, 1), (2, 2)], 2, (&[(1, 1)], 0)),
         (&[(0, 3)], 0, (&[], 0)),
         (&[(u32::MAX, 4)], u32::MAX, (&[], 0)),
@@ -344,7 +345,7 @@ fn a_key_is_of_one_node_until_it_gives_it_up() {
     apply(&mut view, Author::Api, vec![Change::RemoveNode(id("b"))]).unwrap();
     verify(&view).unwrap();
     assert_eq!(view.node_of_network_key(&NetworkKey([1; 32])), None);
-    // One that joins with a description does not get around it.
+    // Joining with a description doesn't bypass the check.
     let mut node = (**view.node(id("a")).unwrap()).clone();
     node.id = NodeId(Id::from_u128(9).unwrap());
     apply(&mut view, Author::Api, vec![Change::CreateNode(Box::new(node.clone()))]).unwrap();

@@ -1,4 +1,4 @@
-//! A cluster that goes on with one of its managers.
+//! Tests continuing a cluster with a single manager.
 
 use testkit::{fixture, node_id};
 use types::{ManagerStatus, NodeRole};

@@ -1,4 +1,4 @@
-//! What a nearly full disk refuses, and what it does not.
+//! Tests which proposals are accepted when the disk is nearly full.
 
 use std::sync::Arc;
 

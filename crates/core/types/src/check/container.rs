@@ -1,8 +1,7 @@
-//! The checks of a service's containers.
+//! Validates the container spec of a service.
 //!
-//! Owns: every refusal of a container's field, with what would be right.
-//! Does not know: templates, which have their values only on a node.
-//! Invariant: what a manager of an earlier level refuses is refused until all are upgraded.
+//! Template placeholders are only expanded on the node, so their values can't be validated here.
+//! Fields that older managers reject stay rejected until all managers are upgraded.
 
 use std::collections::BTreeSet;
 
@@ -75,7 +74,7 @@ impl ContainerSpec {
         check_host(&self.host)
     }
 
-    /// Refuses fields that managers of the first release refuse, if `level` is theirs.
+    /// Rejects fields that managers of the first release don't support, if `level` is theirs.
     fn check_level(&self, level: u32) -> Result<(), Fault> {
         let is_template = |text: &String| text.contains("{{");
         let newer = [
@@ -231,7 +230,7 @@ fn check_volume(mount: &Mount) -> Result<(), Fault> {
     }
 }
 
-/// Refuses a name that no volume may have.
+/// Rejects an invalid volume name.
 pub fn check_volume_name(field: &str, name: &str) -> Result<(), Fault> {
     let inner = |byte: u8| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte);
     let begins_well = name.bytes().next().is_some_and(|first| first.is_ascii_alphanumeric());

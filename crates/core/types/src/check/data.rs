@@ -1,13 +1,10 @@
-//! The checks of secrets and configs.
-//!
-//! Owns: their names and sizes, which are docker's.
-//! Does not know: which of them there are.
-//! Invariant: nothing of the content is in a refusal.
+//! Validates the names and sizes of secrets and configs, with Docker's limits. Errors never include
+//! the content.
 
 use super::{check_labels, older};
 use crate::{DataKind, DataSpec, Fault};
 
-/// Refuses what no secret or config may be.
+/// Rejects an invalid secret or config.
 pub fn check_data(kind: DataKind, spec: &DataSpec, level: u32) -> Result<(), Fault> {
     if level < 2 {
         return Err(older(kind.name()));

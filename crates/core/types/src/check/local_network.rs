@@ -1,8 +1,4 @@
-//! The checks of networks that one node has for itself.
-//!
-//! Owns: every refusal of such a network's spec, whatever else the node has.
-//! Does not know: what the node's kernel can do.
-//! Invariant: each driver has its options, and no other's.
+//! Validates the spec of a local network. Each driver accepts only its own options.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,7 +8,7 @@ use super::{check_labels, check_name};
 use crate::local_option as option;
 use crate::{ErrorCode, Family, Fault, NetworkDriver, NetworkId, NetworkSpec, Subnet};
 
-/// Refuses a network that a node cannot have, whatever else there is.
+/// Rejects an invalid local network, without looking at the node's other networks.
 pub fn check_local_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
     check_name("name", &spec.name)?;
     if NetworkId::from_predefined_name(&spec.name).is_some() {
@@ -31,11 +27,7 @@ pub fn check_local_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
     check_made(spec)
 }
 
-/// The spec of a network that is made of a configuration: what it says itself, and what stands in
-/// the other.
-///
-/// # Errors
-/// When the two do not make a network that a node can have.
+/// Combines a `--config-from` network with its config-only network. Fails if the result is invalid.
 pub fn from_config(spec: &NetworkSpec, config: &NetworkSpec) -> Result<NetworkSpec, Fault> {
     let mut made = NetworkSpec {
         ipv4: config.ipv4,
@@ -51,7 +43,7 @@ pub fn from_config(spec: &NetworkSpec, config: &NetworkSpec) -> Result<NetworkSp
     Ok(made)
 }
 
-/// Options may be those of any driver: which one it will be is said by who refers to it.
+/// Accepts the options of any driver, since the network that refers to this one chooses the driver.
 fn check_config_only(spec: &NetworkSpec) -> Result<(), Fault> {
     for (set, field) in [
         (spec.ingress, "--ingress"),
@@ -71,7 +63,7 @@ fn check_config_only(spec: &NetworkSpec) -> Result<(), Fault> {
     for driver in drivers {
         match check_made(&NetworkSpec { driver, ..spec.clone() }) {
             Ok(()) => return Ok(()),
-            // That one driver has no such option says less than what another one says of it.
+            // "Unknown option" from one driver is less useful than another driver's specific error.
             Err(fault) if worst.is_ok() || !fault.message.starts_with(UNKNOWN) => {
                 worst = Err(fault)
             }
@@ -81,7 +73,7 @@ fn check_config_only(spec: &NetworkSpec) -> Result<(), Fault> {
     worst
 }
 
-/// One that says everything of itself.
+/// Validates a spec that doesn't depend on a config-only network.
 fn check_made(spec: &NetworkSpec) -> Result<(), Fault> {
     let driver = spec.driver.name();
     match spec.driver {
@@ -155,7 +147,7 @@ pub(super) fn check_options(spec: &NetworkSpec) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Addresses of the subnets that are somebody else's, each once.
+/// Each `--aux-address` must lie in its subnet and appear only once.
 fn check_aux(spec: &NetworkSpec) -> Result<(), Fault> {
     let mut seen: BTreeSet<IpAddr> = BTreeSet::new();
     for pool in &spec.ipam {
@@ -230,7 +222,7 @@ mod tests {
         let made = from_config(&of, &config).unwrap();
         assert_eq!((&made.ipam, &made.options), (&config.ipam, &config.options));
         assert_eq!((made.driver, made.labels.len()), (NetworkDriver::Macvlan, 1));
-        // What the configuration says must be something that the driver has.
+        // The config-only network's options must be valid for this driver.
         of.driver = NetworkDriver::Bridge;
         assert!(
             from_config(&of, &config).unwrap_err().message.starts_with("unknown option parent")

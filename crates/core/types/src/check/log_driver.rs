@@ -1,8 +1,7 @@
-//! Log drivers and their options.
+//! Validates log drivers and their options.
 //!
-//! Owns: which options a driver takes: those of docker's drivers of the same names.
-//! Does not know: what each of them does, or that some do nothing here.
-//! Invariant: what a manager of an earlier level refuses is refused until all are upgraded.
+//! Each driver accepts the options of Docker's driver of the same name, although some have no
+//! effect here. Options that older managers reject stay rejected until all managers are upgraded.
 
 use super::{older, unsupported};
 use crate::{Fault, LogDriver, parse_size};
@@ -37,7 +36,7 @@ pub(super) fn check_log_driver(driver: &LogDriver, level: u32) -> Result<(), Fau
     driver.address().map(drop)
 }
 
-/// Docker's rule, though no driver here ever makes a container wait.
+/// Applies Docker's rule, although no driver here ever blocks a container.
 fn check_buffer(driver: &LogDriver) -> Result<(), Fault> {
     let wrong = |message: String| Err(Fault::invalid("--log-opt", message));
     let mode = driver.options.get("mode").map_or("", String::as_str);
@@ -56,11 +55,11 @@ fn check_buffer(driver: &LogDriver) -> Result<(), Fault> {
 }
 
 const OF_ALL: [&str; 4] = ["mode", "labels", "env", "tag"];
-/// From level 3 of the format on.
+/// Accepted from format level 3 on.
 const NEWER_OF_ALL: [&str; 3] = ["max-buffer-size", "labels-regex", "env-regex"];
 const FILES: &[&str] = &["max-size", "max-file", "compress"];
 
-/// Names, the options of each alone, and those from level 3 on.
+/// Each driver's name, its own options, and those added at format level 3.
 const DRIVERS: [(&str, &[&str], &[&str]); 8] = [
     ("", FILES, &[]),
     ("json-file", FILES, &[]),

@@ -1,8 +1,6 @@
-//! The checks of networks, and of what a service asks of them.
+//! Validates cluster networks, and the networks, ports and DNS settings of a service.
 //!
-//! Owns: every refusal of a network spec, and of the networks, ports and names of a service spec.
-//! Does not know: other objects: whether a subnet or port is taken is the store's to say.
-//! Invariant: what gets past it can be given out, unless somebody else has it.
+//! Conflicts with other objects, such as a subnet or port that is in use, are detected in `state`.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -19,7 +17,7 @@ use crate::{
     NetworkId, NetworkSpec, PortSpec, PublishMode, ServiceMode, ServiceSpec, Subnet, nets_overlap,
 };
 
-/// Options of a network that this version knows; docker's words.
+/// The supported network options, under Docker's names.
 const OPTIONS: [&str; 5] = [
     NetworkSpec::MTU,
     NetworkSpec::VNI,
@@ -27,7 +25,7 @@ const OPTIONS: [&str; 5] = [
     NetworkSpec::OVERLAP,
     NetworkSpec::DIRECT,
 ];
-/// The smallest identifier that a user may choose, as docker's.
+/// The smallest VNI that a user may choose, as in Docker.
 const CHOSEN_VNI_MIN: u32 = 256;
 /// Prefix lengths that a subnet may have: room for two tasks at least.
 const PREFIX_V4: std::ops::RangeInclusive<u8> = 8..=29;
@@ -37,7 +35,7 @@ const INTERFACE_BYTES_MAX: usize = 15;
 /// Characters of a domain name (RFC 1035, section 2.3.4).
 const DOMAIN_CHARS_MAX: usize = 253;
 
-/// Refuses a network that cannot be made, whatever else there is.
+/// Rejects an invalid network, without looking at other networks.
 pub fn check_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
     check_name("name", &spec.name)?;
     if NetworkId::from_predefined_name(&spec.name).is_some() {
@@ -81,7 +79,7 @@ pub fn check_network_spec(spec: &NetworkSpec) -> Result<(), Fault> {
     check_pools(spec)
 }
 
-/// A network of the cluster that each node makes for itself, of what it has for that.
+/// Validates a cluster network that each node creates locally.
 fn check_of_nodes(spec: &NetworkSpec) -> Result<(), Fault> {
     let driver = spec.driver.name();
     if spec.ingress {
@@ -125,7 +123,7 @@ pub(super) fn check_from_config(spec: &NetworkSpec) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Docker's words for what a configuration cannot say.
+/// Docker's error for fields that a config-only network can't have.
 pub(super) fn operator_fields(field: &str) -> Fault {
     let message = "configuration network can only contain network specific fields. Network \
                    operator fields like [ ingress | internal | attachable | scope ] are not \
@@ -133,7 +131,7 @@ pub(super) fn operator_fields(field: &str) -> Fault {
     Fault::invalid(field, message)
 }
 
-/// Refuses pools that no subnet can be cut of. No pool: docker's, `10.0.0.0/8`; no length: 24.
+/// Rejects pools that are too small for a subnet. The defaults are Docker's: `10.0.0.0/8` and /24.
 pub fn check_address_pools(pools: &[String], mask: u32) -> Result<(), Fault> {
     let mask = if mask == 0 { POOL_MASK } else { mask };
     let length = "--default-addr-pool-mask-length";
@@ -165,9 +163,9 @@ pub fn check_address_pools(pools: &[String], mask: u32) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Docker's pool, when nobody names another.
+/// Docker's default address pool.
 pub const POOL_DEFAULT: &str = "10.0.0.0/8";
-/// Length of the subnets that are cut of the pools when nobody says another.
+/// The default prefix length of subnets from the pools.
 pub const POOL_MASK: u32 = 24;
 
 fn check_options(spec: &NetworkSpec) -> Result<(), Fault> {
@@ -282,7 +280,7 @@ const SPECIAL: [&str; 8] = [
     "ff00::/8",
 ];
 
-/// The networks and ports of a service.
+/// Validates the networks and ports of a service.
 pub(super) fn check_service(spec: &ServiceSpec, level: u32) -> Result<(), Fault> {
     check_ports(spec)?;
     let networks = &spec.task.networks;
@@ -327,7 +325,7 @@ fn check_attachment(
         return bad("name a network: --network NAME or --network name=NAME,alias=OTHER".into());
     }
     check_aliases("--network", &network.aliases)?;
-    // Later managers keep them, as docker does, and no driver reads them.
+    // Later managers keep them, as Docker does, and no driver reads them.
     if let Some(key) = network.driver_options.keys().next().filter(|_| level < 2) {
         return bad(format!(
             "unknown driver option {key}: overlay networks have none for services"
@@ -361,7 +359,7 @@ fn check_attachment(
     Ok(())
 }
 
-/// Further names of a container or a service on one network.
+/// Validates the aliases of a container or service on one network.
 pub fn check_aliases(flag: &str, aliases: &[String]) -> Result<(), Fault> {
     check_list(flag, aliases)?;
     match aliases.iter().find(|alias| !is_domain(alias)) {
@@ -435,7 +433,7 @@ fn check_port(port: &PortSpec) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Nothing counts as one.
+/// The empty string counts as valid.
 pub(super) fn is_interface(name: &str) -> bool {
     name.len() <= INTERFACE_BYTES_MAX
         && name.bytes().all(|b| b.is_ascii_graphic() && b != b'/' && b != b':')
@@ -449,7 +447,7 @@ pub(super) fn check_dns(dns: &DnsConfig) -> Result<(), Fault> {
     if let Some(bad) = dns.nameservers.iter().find(|text| text.parse::<IpAddr>().is_err()) {
         return Err(Fault::invalid("--dns", format!("`{bad}` is not an address")));
     }
-    // A lone dot is docker's way to say: no search domain at all.
+    // A lone dot is Docker's way to say: no search domain at all.
     if let Some(bad) = dns.search.iter().find(|name| *name != "." && !is_domain(name)) {
         return Err(Fault::invalid("--dns-search", format!("`{bad}` is not a domain name")));
     }
@@ -487,7 +485,7 @@ fn is_label(text: &str) -> bool {
         && bytes.iter().all(|b| b.is_ascii_alphanumeric() || b"-_".contains(b))
 }
 
-/// Labels joined by dots; one at the end may stand.
+/// `true` for DNS labels joined by dots, with an optional trailing dot.
 fn is_domain(text: &str) -> bool {
     let name = text.strip_suffix('.').unwrap_or(text);
     name.len() <= DOMAIN_CHARS_MAX && name.split('.').all(is_label)
