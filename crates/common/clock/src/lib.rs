@@ -1,7 +1,4 @@
-//! The system's clocks.
-//!
-//! Owns: the daemon's implementation of the clock port.
-//! Does not know: who waits. Invariant: as the port says.
+//! The real clocks, as an implementation of the `Clock` interface.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -10,7 +7,7 @@ use interfaces::Clock;
 use nix::sys::time::TimeSpec;
 use nix::time::{ClockId, clock_gettime};
 
-/// Wall time, and monotonic time since the host began, which is the same in all its processes.
+/// Wall time, and monotonic time since boot, which is the same in all processes of the host.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
@@ -36,7 +33,7 @@ impl Clock for SystemClock {
     async fn sleep_until(&self, at: Millis) {
         // A wait without an end still wakes up once a day.
         let wait = at.0.saturating_sub(self.monotonic().0).min(86_400_000);
-        // `monotonic` rounds down: one more millisecond, so that it has really come.
+        // `monotonic` rounds down, so sleep one more millisecond to be sure.
         tokio::time::sleep(Duration::from_millis(wait + 1)).await;
     }
 }

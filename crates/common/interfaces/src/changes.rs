@@ -1,9 +1,6 @@
-//! The stream of applied changes, shared by all who watch.
+//! Broadcasts applied changes to the store's watchers through a bounded ring buffer.
 //!
-//! Owns: a bounded ring of the last batches of events, and cursors into it.
-//! Does not know: what the events mean.
-//! Invariant: a watcher either sees every event behind its cursor, or is told to look at
-//! everything.
+//! A watcher either sees every event after its cursor, or is told to rescan the whole state.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use state::Event;
 use tokio::sync::watch;
 
-/// Batches kept for slow watchers; one that is further behind looks at the whole snapshot.
+/// Batches kept for slow watchers. One that falls further behind must rescan.
 const BATCHES_MAX: usize = 4_096;
 
 /// The writing end: one per store.
@@ -34,7 +31,7 @@ struct Ring {
     batches: VecDeque<EntryEvents>,
 }
 
-/// The reading end of one watcher.
+/// One watcher's position in the [`ChangeLog`].
 #[derive(Debug)]
 pub struct Cursor {
     shared: Arc<Shared>,
@@ -42,11 +39,11 @@ pub struct Cursor {
     published: watch::Receiver<u64>,
 }
 
-/// Events that a watcher gets, or a signal in place of them.
+/// What a watcher receives: events, or a signal to rescan or stop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Batch {
     Events(Vec<EntryEvents>),
-    /// Some were missed: look at everything.
+    /// Events were missed, so the watcher must rescan the whole state.
     Resync,
     /// The store has stopped.
     Closed,
@@ -90,10 +87,10 @@ impl ChangeLog {
         self.shared.published.send_replace(published);
     }
 
-    /// Makes every watcher look at everything: the state was replaced by a snapshot.
+    /// Makes every watcher rescan, because a snapshot has replaced the state.
     pub fn reset(&self) {
         let mut ring = self.shared.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        // One number is skipped, so that no cursor stands exactly behind the gap.
+        // Skip one number, so that no cursor appears to be up to date across the gap.
         ring.first += ring.batches.len() as u64 + 1;
         ring.batches.clear();
         let published = ring.first;
@@ -101,7 +98,7 @@ impl ChangeLog {
         self.shared.published.send_replace(published);
     }
 
-    /// A watcher of what is published from now on.
+    /// Subscribes to events published from now on.
     #[must_use]
     pub fn watch(&self) -> Cursor {
         let published = self.shared.published.subscribe();
@@ -123,7 +120,7 @@ impl Cursor {
         }
     }
 
-    /// Takes the events that are there already, without waiting; `None`: there are none.
+    /// Returns the pending events without waiting, or `None` if there are none.
     pub fn take(&mut self) -> Option<Batch> {
         self.published.borrow_and_update();
         let ring = self.shared.ring.lock().unwrap_or_else(PoisonError::into_inner);

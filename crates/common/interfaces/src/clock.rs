@@ -1,15 +1,14 @@
-//! Port to time.
+//! The clock interface: wall time, which may jump, and monotonic time for deadlines.
 //!
-//! Owns: wall time, which may jump, and monotonic time, which deadlines are made of.
-//! Invariant: `monotonic` never goes back, and `sleep_until` never returns early by it.
+//! `monotonic` never goes backwards, and `sleep_until` never returns early by that clock.
 
 use std::future::Future;
 
 use base::{Millis, Timestamp};
 
-/// The time of one node.
+/// A node's clocks.
 pub trait Clock: Clone + Send + Sync + 'static {
-    /// Wall time: for what people read and for what is stored.
+    /// Wall time, for display and storage.
     fn now(&self) -> Timestamp;
 
     /// Time since an arbitrary start, the same for all processes of the host: for waiting and for

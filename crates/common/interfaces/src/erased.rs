@@ -1,11 +1,8 @@
-//! A store and a clock behind pointers.
+//! Type-erased wrappers for [`Store`] and [`Clock`].
 //!
-//! Owns: hiding which store and which clock there are from code that holds them for long.
-//! Does not know: any implementation.
-//! Invariant: a call does what the store or clock itself does.
-//!
-//! Code over a named store is compiled anew for each, and the compiler proves for every `await` in
-//! it that all of the store may change threads. For openraft that takes longer than all the rest.
+//! Code that is generic over the store is compiled once per store, and at every `await` the
+//! compiler must prove that the whole store is `Send`. For openraft that takes longer than the rest
+//! of the build, so long-lived code holds these wrappers instead.
 
 use std::sync::Arc;
 
@@ -17,11 +14,11 @@ use types::NodeId;
 
 use crate::{Applied, Clock, Cursor, Latencies, Leadership, ProposeError, Store};
 
-/// Any store.
+/// A type-erased [`Store`].
 #[derive(Clone)]
 pub struct AnyStore(Arc<dyn StoreObject>);
 
-/// Any clock.
+/// A type-erased [`Clock`].
 #[derive(Clone)]
 pub struct AnyClock(Arc<dyn ClockObject>);
 

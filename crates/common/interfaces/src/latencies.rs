@@ -1,7 +1,4 @@
-//! Times that a manager's work takes, counted for its metrics.
-//!
-//! Owns: which times these are, and the bounds of their buckets.
-//! Does not know: who measures. Invariant: counting never waits.
+//! Latency histograms for a manager's metrics. Recording a sample never blocks.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -39,7 +36,7 @@ pub struct Latencies {
     pub assignment: Histogram,
 }
 
-/// Counts of times.
+/// A histogram of durations.
 #[derive(Debug, Default)]
 pub struct Histogram {
     counts: [AtomicU64; BOUNDS_US.len() + 1],
@@ -54,7 +51,7 @@ impl Histogram {
         self.sum_us.fetch_add(us, Ordering::Relaxed);
     }
 
-    /// The same, of a time between two wall clocks.
+    /// Records a duration that was measured between two wall clocks.
     pub fn record_millis(&self, time: Millis) {
         self.record(time.as_duration());
     }
@@ -65,7 +62,7 @@ impl Histogram {
         bounds.zip(self.counts.iter().map(|count| count.load(Ordering::Relaxed)))
     }
 
-    /// All times together, in seconds.
+    /// The sum of all samples, in seconds.
     pub fn sum(&self) -> f64 {
         self.sum_us.load(Ordering::Relaxed) as f64 / 1e6
     }

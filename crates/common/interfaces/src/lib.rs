@@ -1,8 +1,8 @@
-//! The complete list of ways the outside gets in.
+//! The traits that separate the daemon's control loops from the outside world: the clock, the
+//! store, the container runtime, the network and connections to other nodes.
 //!
-//! Owns: the traits that the daemon's loops are written over, and their plain data.
-//! Does not know: any implementation; nothing here opens a file or a socket.
-//! Invariant: a loop that uses only these traits runs unchanged in simulation.
+//! Nothing here opens a file or a socket. A loop that uses only these traits runs unchanged in the
+//! simulation.
 
 pub mod changes;
 pub mod clock;

@@ -1,8 +1,6 @@
-//! Port to the other end of a session.
+//! The connection between an agent and the dispatcher, as a pair of bounded channels.
 //!
-//! Owns: a pair of bounded queues, and how a node gets one to a manager.
-//! Does not know: gRPC, TLS, what the messages say.
-//! Invariant: a closed queue means that the session is over; nobody waits for it longer.
+//! A closed channel means that the session has ended.
 
 use std::future::Future;
 
@@ -25,13 +23,13 @@ impl<Tx, Rx> Link<Tx, Rx> {
     }
 }
 
-/// Why there is no session.
+/// Why a session could not be opened.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
-    /// Nobody answers at this address: try another manager.
+    /// This address doesn't respond. Try another manager.
     #[error("cannot reach {address}: {problem}")]
     Unreachable { address: String, problem: String },
-    /// The manager refuses this node, for good.
+    /// The manager has rejected this node permanently.
     #[error("refused by {address}: {problem}")]
     Refused { address: String, problem: String },
 }

@@ -1,9 +1,7 @@
-//! Port to the network of one node: what its containers see, and what reaches them.
+//! The interface through which the agent sets up container networking on its node.
 //!
-//! Owns: what the agent may ask of the data path and of discovery, and what it is told.
-//! Does not know: netlink, nftables, resolvers.
-//! Invariant: every call is idempotent, so that a loop which lost its memory may simply ask again;
-//! until the first full update nothing is taken away that an earlier daemon made.
+//! Every call is idempotent, so an agent that has restarted can simply repeat it. Until the first
+//! full update, nothing that an earlier daemon set up is removed.
 
 use std::future::Future;
 use std::net::IpAddr;
@@ -23,23 +21,23 @@ pub struct ContainerNetwork {
     /// By which others on the node's own networks find it; the first one is its name.
     pub names: Vec<String>,
     pub hostname: String,
-    /// One interface each, eth0, eth1… in this order. `NetworkId::HOST` and `NetworkId::NONE`
-    /// stand alone. On networks of the node's own, addresses that are not said are chosen.
+    /// One interface each, eth0, eth1… in this order. `NetworkId::HOST` and `NetworkId::NONE` can't
+    /// be combined with others. On local networks, missing addresses are allocated.
     pub attachments: Vec<Attachment>,
-    /// Networks of the cluster that it was connected to later; what it was connected to on this
-    /// node alone stays, whatever this says.
+    /// Cluster networks that it was connected to later. Connections to local networks are not
+    /// affected by this list.
     pub connected: Vec<Attachment>,
     /// Its address on the ingress network, when one of its ports is published by the mesh.
     pub mesh: Option<Attachment>,
     /// Ports of this node that lead to this container.
     pub host_ports: Vec<HostPort>,
-    /// Lines for `/etc/hosts`, as docker's users write them: `name:address`; the address may be
+    /// Lines for `/etc/hosts`, as Docker's users write them: `name:address`; the address may be
     /// `host-gateway`.
     pub hosts: Vec<String>,
     pub dns: DnsConfig,
 }
 
-/// Result of attaching a container to its networks.
+/// The result of attaching a container to its networks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ContainerSetup {
     /// The network namespace to join.
@@ -52,48 +50,48 @@ pub struct ContainerSetup {
     pub host_ports: Vec<HostPort>,
 }
 
-/// How long a container that has left the balancers may keep its open connections.
+/// How long a container may keep its open connections after it has left the load balancers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Drain {
-    /// At least this long, since names were given out that lead to it.
+    /// Wait at least this long, because clients may have cached DNS records that point to it.
     pub min: Millis,
     pub max: Millis,
 }
 
-/// The network of one node's containers.
-///
-/// All calls may be made concurrently, also for one container; each ends within a minute.
+/// Container networking on one node. Calls may run concurrently, even for the same container, and
+/// each returns within a minute.
 pub trait Network: Send + Sync + 'static {
-    /// Takes what the managers say of the networks that this node takes part in, and returns when
-    /// the data path and the names are as it says. Updates are given one at a time.
+    /// Applies a network map update from the managers, and returns once the data path and DNS
+    /// reflect it. Updates must not overlap.
     fn update(
         &self,
         update: NetworkMapUpdate,
     ) -> impl Future<Output = Result<(), RuntimeError>> + Send;
 
-    /// Makes the container's network namespace with all its interfaces, or mends it.
-    /// Does nothing when it is there already.
+    /// Creates or repairs the container's network namespace and interfaces. Does nothing if they
+    /// are already in place.
     fn attach(
         &self,
         wanted: &ContainerNetwork,
     ) -> impl Future<Output = Result<ContainerSetup, RuntimeError>> + Send;
 
-    /// Waits until no connection to the container is open any more, or the time is over.
+    /// Waits until the container has no open connections, or the limit is reached.
     fn drain(&self, id: &str, limit: Drain) -> impl Future<Output = ()> + Send;
 
-    /// Removes the namespace and all that leads to it. What is not there is not an error.
+    /// Removes the namespace and everything that routes to it. A missing namespace is not an error.
     fn detach(&self, id: &str) -> impl Future<Output = Result<(), RuntimeError>> + Send;
 
-    /// Networks of the cluster that a container was connected to, as far as is remembered here.
+    /// Returns the cluster networks that the container was connected to later, as recorded on this
+    /// node.
     fn connections(&self, id: &str) -> impl Future<Output = Vec<NetworkId>> + Send;
 
-    /// Looks at one network: what is not as wanted on this node, and the paths to its peers.
-    /// Takes seconds.
+    /// Checks one network's setup on this node, and probes the paths to its peers. Takes several
+    /// seconds.
     fn examine(
         &self,
         network: NetworkId,
     ) -> impl Future<Output = Result<NetworkCheck, RuntimeError>> + Send;
 
-    /// The containers that have a namespace here.
+    /// Lists the containers that have a namespace on this node.
     fn observe(&self) -> impl Future<Output = Result<Vec<String>, RuntimeError>> + Send;
 }

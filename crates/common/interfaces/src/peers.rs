@@ -1,11 +1,8 @@
-//! Port to other nodes of the cluster.
-//!
-//! Owns: the shape of a byte stream between two nodes. Does not know: the way that it takes.
-//! Invariant: both ends have shown a certificate of the cluster.
+//! The byte stream between two nodes. Both ends have presented a certificate of the cluster.
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// Both directions of a connection.
+/// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Duplex for S {}

@@ -1,9 +1,6 @@
-//! Port to the containers, images and logs of one node.
+//! The interface through which the agent manages the containers, images and logs of its node.
 //!
-//! Owns: what the agent may ask of a container runtime, and what it is told.
-//! Does not know: OCI bundles, shims, cgroups, registries.
-//! Invariant: every call is idempotent by container name, so that a loop which lost its memory may
-//! simply ask again.
+//! Every call is idempotent per container ID, so an agent that has restarted can simply repeat it.
 
 use std::future::Future;
 use std::net::IpAddr;
@@ -20,7 +17,7 @@ use types::{ContainerSpec, DataContent, Labels, LogDriver, TaskResources};
 
 use crate::volumes::VolumeLease;
 
-/// Everything needed to create one container. Names, units and defaults are docker's.
+/// Everything needed to create one container. Names, units and defaults are Docker's.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ContainerConfig {
     /// Identity of the container: the task's id in text form. Unique on the node.
@@ -32,7 +29,7 @@ pub struct ContainerConfig {
     pub resources: TaskResources,
     /// All of the container's labels, those of the spec included.
     pub labels: Labels,
-    /// Variables that those of the spec replace.
+    /// Default variables, which the spec's override.
     pub env: Vec<String>,
     /// Network namespace to join, e.g. `/run/shoal/netns/<id>`; made and removed by the agent.
     pub netns: PathBuf,
@@ -47,10 +44,10 @@ pub struct ContainerConfig {
     pub log_driver: Option<LogDriver>,
 }
 
-/// A file that only one container may see.
+/// A secret or config as a file that only one container can see.
 #[derive(Clone, PartialEq, Eq)]
 pub struct MountedDataFile {
-    /// Its place among the secrets and then the configs of the spec.
+    /// Its index among the spec's secrets, followed by its configs.
     pub number: u32,
     pub uid: u32,
     pub gid: u32,
@@ -64,12 +61,12 @@ impl std::fmt::Debug for MountedDataFile {
     }
 }
 
-/// How the checks of a container's health went.
+/// The results of a container's health checks so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HealthCounts {
     pub failures_in_row: u32,
     pub ever_succeeded: bool,
-    /// So many failures in a row make it unhealthy.
+    /// This many consecutive failures make it unhealthy.
     pub retries: u32,
 }
 
@@ -80,15 +77,15 @@ impl HealthCounts {
     }
 }
 
-/// Where a container is.
+/// The lifecycle state of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ContainerState {
-    /// Root filesystem and configuration are there; no process yet.
+    /// The root file system and configuration exist, but no process yet.
     Created,
     Running {
         pid: u32,
         started_at: Timestamp,
-        /// `None`: nobody looks whether it works.
+        /// `None` if it has no health check.
         health: Option<HealthCounts>,
     },
     Exited(Exit),
@@ -96,12 +93,12 @@ pub enum ContainerState {
     Lost,
 }
 
-/// How a container ended.
+/// How a container exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Exit {
     /// Exit code; 128 + n when ended by signal n.
     pub code: i32,
-    /// The kernel killed a process of this container for want of memory.
+    /// The OOM killer killed a process of this container.
     pub oom: bool,
     pub at: Timestamp,
 }
@@ -116,7 +113,7 @@ pub struct ContainerObservation {
 /// An image that this node has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageRecord {
-    /// `sha256:…` of the configuration: docker's image id.
+    /// `sha256:…` of the configuration: Docker's image id.
     pub id: String,
     /// References with tag, normalised (`docker.io/library/nginx:latest`).
     pub references: Vec<String>,
@@ -135,7 +132,7 @@ pub struct ImageRecord {
 pub struct ImageProgress {
     /// Short digest of the layer or a word such as `manifest`.
     pub id: String,
-    /// `Downloading`, `Extracting`, `Pull complete`, `Already exists`…: docker's words.
+    /// `Downloading`, `Extracting`, `Pull complete`, `Already exists`…: Docker's words.
     pub status: String,
     pub current: u64,
     pub total: u64,
@@ -155,8 +152,8 @@ pub enum RegistryAuth {
 }
 
 impl RegistryAuth {
-    /// Reads the credentials that docker's clients send along, in base64.
-    /// Unreadable ones count as none, as docker's do.
+    /// Decodes the base64 credentials that Docker's clients send. As in Docker, unreadable
+    /// credentials count as none.
     #[must_use]
     pub fn read(header: &[u8]) -> Option<Self> {
         let bytes = [URL_SAFE, URL_SAFE_NO_PAD, STANDARD]
@@ -165,7 +162,7 @@ impl RegistryAuth {
         Self::of_json(&bytes)
     }
 
-    /// The same before it is encoded. docker-py writes names in any case, and bollard sends nulls.
+    /// Parses decoded credentials. docker-py writes keys in any case, and bollard sends nulls.
     #[must_use]
     pub fn of_json(json: &[u8]) -> Option<Self> {
         let login: serde_json::Map<_, _> = serde_json::from_slice(json).ok()?;
@@ -215,7 +212,7 @@ pub struct LogLine {
     pub data: bytes::Bytes,
 }
 
-/// Why the runtime could not do it.
+/// Why a runtime operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RuntimeError {
     /// Load it (`shoal image load`), pull it, or correct the reference.
@@ -227,7 +224,7 @@ pub enum RuntimeError {
     /// The container does not exist on this node.
     #[error("no such container: {id}")]
     NoContainer { id: String },
-    /// The program could not be executed; `code` is docker's 126 or 127.
+    /// The program could not be executed; `code` is Docker's 126 or 127.
     #[error("{message}")]
     NotExecutable { message: String, code: i32 },
     /// The disk is full; free space below `path`.
@@ -238,13 +235,12 @@ pub enum RuntimeError {
     Failed { step: &'static str, problem: String },
 }
 
-/// A boxed stream, for answers that come in pieces.
+/// A boxed stream, for streamed results.
 pub type BoxStream<T> = Pin<Box<dyn Stream<Item = T> + Send>>;
 
-/// The containers and images of one node.
-///
-/// All calls may be made concurrently, also for one container; each has its own bound in time
-/// (a pull: 30 minutes without progress of more than a minute; everything else: one minute).
+/// The containers and images of one node. Calls may run concurrently, even for the same container.
+/// A pull may take 30 minutes but may not stall for more than one; every other call returns within
+/// a minute.
 pub trait Runtime: Send + Sync + 'static {
     /// Finds `reference` (name, name@digest or image id) among the images of this node.
     fn find_image(
@@ -269,7 +265,7 @@ pub trait Runtime: Send + Sync + 'static {
     fn list_images(&self) -> impl Future<Output = Result<Vec<ImageRecord>, RuntimeError>> + Send;
 
     /// Removes a reference, and the image with its last one; refused while a container uses it,
-    /// unless `force`. Answers docker's lines (`Untagged: …`, `Deleted: …`).
+    /// unless `force`. Answers Docker's lines (`Untagged: …`, `Deleted: …`).
     fn remove_image(
         &self,
         reference: &str,
@@ -282,24 +278,24 @@ pub trait Runtime: Send + Sync + 'static {
         config: &ContainerConfig,
     ) -> impl Future<Output = Result<(), RuntimeError>> + Send;
 
-    /// Gives a container its secrets and configs: all of them before its start, or some in the
-    /// place of those that it has while it runs.
+    /// Provides a container's secrets and configs: all of them before it starts, or replacements
+    /// while it runs.
     fn give(
         &self,
         id: &str,
         files: Vec<MountedDataFile>,
     ) -> impl Future<Output = Result<(), RuntimeError>> + Send;
 
-    /// The checks of a container's health, once they differ from what was seen. Waits for ever
-    /// where nobody looks, or the container does not run.
+    /// Waits until the health check results differ from `seen`. Never returns if the container has
+    /// no health check or is not running.
     fn health_changed(
         &self,
         id: &str,
         seen: Option<HealthCounts>,
     ) -> impl Future<Output = HealthCounts> + Send;
 
-    /// Waits until something in the container's network listens on all these TCP ports; for ever
-    /// where the container does not run.
+    /// Waits until all these TCP ports are listening in the container's network namespace. Never
+    /// returns if the container is not running.
     fn listens(&self, id: &str, ports: &[u16]) -> impl Future<Output = ()> + Send;
 
     /// Starts a created container and returns once its program has been executed.
@@ -314,15 +310,15 @@ pub trait Runtime: Send + Sync + 'static {
         grace: Millis,
     ) -> impl Future<Output = Result<(), RuntimeError>> + Send;
 
-    /// Lets a container that must not run without managers run until then, by `Clock::monotonic`;
-    /// or start, if it has not. Others take no notice.
+    /// Allows a container that must not run without managers to start, or keep running, until
+    /// `until` on `Clock::monotonic`. Has no effect on other containers.
     fn prolong(&self, id: &str, until: Millis) -> impl Future<Output = ()> + Send;
 
-    /// Sets the deadlines of a container with replicated volumes, or lifts them. They hold with or
-    /// without a daemon, and are independent of [`Self::prolong`].
+    /// Sets or lifts the deadlines of a container with replicated volumes. They are enforced even
+    /// while the daemon is down, and are independent of [`Self::prolong`].
     fn lease(&self, id: &str, lease: Option<VolumeLease>) -> impl Future<Output = ()> + Send;
 
-    /// Waits until the container has ended. `Lost` is an end too.
+    /// Waits until the container has exited or is `Lost`.
     fn wait(&self, id: &str) -> impl Future<Output = Result<ContainerState, RuntimeError>> + Send;
 
     /// Every container of this daemon instance, from what is on disk and running now.

@@ -1,7 +1,6 @@
-//! Port to the replicated state.
+//! The interface to the replicated store: proposals, reads, watches, leadership and membership.
 //!
-//! Owns: proposing, reading, watching, leadership and membership.
-//! Does not know: Raft. Invariant: what `propose` acknowledged is never lost.
+//! A proposal that was acknowledged is never lost.
 
 use std::future::Future;
 use std::path::PathBuf;
@@ -17,7 +16,7 @@ use crate::{Cursor, Latencies};
 pub struct Applied {
     /// Raft index of the entry.
     pub index: u64,
-    /// One per atom, in order.
+    /// One result per change set, in order.
     pub results: Vec<Result<(), Refusal>>,
 }
 
@@ -27,13 +26,13 @@ pub struct Leadership {
     pub term: u64,
     /// This manager leads and has applied everything that was committed before it did.
     pub is_leader: bool,
-    /// Raft number and address of the leader, when there is one.
+    /// The leader's Raft ID and address, if there is a leader.
     pub leader: Option<(u64, String)>,
 }
 
 impl Leadership {
-    /// The term in which this manager leads. A leader's memory holds for one term: a loop that was
-    /// held up may never see that another manager has led in between.
+    /// The term that this manager leads, if any. Leader state is only valid for one term, because a
+    /// delayed loop may never notice that another manager led in between.
     #[must_use]
     pub fn led_term(&self) -> Option<u64> {
         self.is_leader.then_some(self.term)
@@ -66,8 +65,8 @@ pub trait Store: Clone + Send + Sync + 'static {
     /// The last applied state.
     fn snapshot(&self) -> Snapshot;
 
-    /// `true` if the snapshot has everything that this manager ever showed. An incomplete one
-    /// answers no question by itself: objects that it lacks would look as if they did not exist.
+    /// `true` if the snapshot includes everything that this manager has ever served. Until then it
+    /// must not answer reads by itself, since missing objects would appear not to exist.
     fn is_whole(&self) -> bool;
 
     /// Replicates and applies; returns once this manager has applied it. On the leader only.
@@ -78,8 +77,8 @@ pub trait Store: Clone + Send + Sync + 'static {
         self.propose_in(None, proposal)
     }
 
-    /// The same for a decision that rests on the leader's memory of `term`: in any other term it is
-    /// refused with [`ProposeError::NotLeader`], also if this manager leads again.
+    /// Like [`Self::propose`], for a decision based on leader state from `term`. In any other term
+    /// it fails with [`ProposeError::NotLeader`], even if this manager leads again.
     fn propose_in(
         &self,
         term: Option<u64>,
@@ -91,13 +90,13 @@ pub trait Store: Clone + Send + Sync + 'static {
 
     fn leadership(&self) -> watch::Receiver<Leadership>;
 
-    /// Events from now on.
+    /// Subscribes to events from now on.
     fn watch(&self) -> Cursor;
 
-    /// This manager's own Raft number.
+    /// This manager's Raft ID.
     fn raft_id(&self) -> u64;
 
-    /// Times that the store's work takes, and those that others measure.
+    /// This manager's latency histograms.
     fn latencies(&self) -> Arc<Latencies>;
 
     /// The members, as the leader sees them; empty on others.

@@ -1,8 +1,6 @@
-//! Port to the data of volumes on one node: rounds, copies, kept folders and backups.
+//! The channels between a node's agent and its volume workers.
 //!
-//! Owns: the channels between a node's agent and the keeper of its volumes.
-//! Does not know: files, or how the managers decide.
-//! Invariant: orders and reports are whole states, so that either side may begin anew.
+//! Orders and reports always carry the full state, so either side can restart at any time.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,9 +19,9 @@ use crate::peers::PeerStream;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeOrder {
     pub volume: Volume,
-    /// Address of the holder's port, if the holder is a manager.
+    /// The standby's address, if it is a manager.
     pub holder_address: Option<String>,
-    /// Never on a node's disk: after a restart `None` until a manager is heard.
+    /// Never stored on a node's disk, so this is `None` after a restart until a manager sends it.
     pub backup_keys: Option<BackupKeys>,
     /// The volumes that share a task with this one, itself included, in ascending order. Empty if
     /// there are no others, or if the leader is from an earlier release.
@@ -40,12 +38,12 @@ pub struct BackupKeys {
     pub verify: Option<types::VerifyContainer>,
 }
 
-/// An answer of a holder, which prolongs the lease of the home's tasks.
+/// A reply from the standby, which extends the lease of the primary's tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HolderAnswer {
     pub holder: NodeId,
     pub generation: u64,
-    /// The time at which the question was sent, by `Clock::monotonic`.
+    /// When the request was sent, by `Clock::monotonic`.
     pub asked: Millis,
     /// The moment of the last sync that this standby confirmed, by the same clock.
     pub synced: Option<Millis>,
@@ -60,10 +58,10 @@ pub struct VolumeLease {
     pub pause_at: Option<Millis>,
 }
 
-/// Opens a stream to the keeper of another node; fails within half a minute.
+/// Opens a stream to another node's volume workers. Fails within 30 seconds.
 pub type OpenPeer = Arc<dyn Fn(NodeId) -> BoxFuture<'static, io::Result<PeerStream>> + Send + Sync>;
 
-/// The keeper's ends. They close when the membership ends or the daemon stops.
+/// The volume workers' ends of the channels. They close when the node leaves or the daemon stops.
 pub struct VolumeLinks {
     pub node: NodeId,
     pub orders: watch::Receiver<Vec<VolumeOrder>>,

@@ -1,9 +1,8 @@
-//! The listening side: TCP accepted, handshakes done side by side, identities read.
+//! Accepts TLS connections and reads the peer's identity, as a stream for tonic's
+//! `serve_with_incoming`.
 //!
-//! Owns: the stream of finished connections for tonic's `serve_with_incoming`.
-//! Does not know: what is served, or what a peer may do.
-//! Invariant: callers that stay silent cannot keep others out: when all places are taken the
-//! oldest unfinished handshake loses its place, and so does the oldest caller without certificate.
+//! Handshakes run concurrently, and idle clients can't lock others out: when all slots are taken,
+//! the oldest unfinished handshake is evicted. The same goes for clients without a certificate.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -31,10 +30,7 @@ use crate::limits::{ACCEPT_PAUSE, HANDSHAKE_EVICT_AGE, HANDSHAKE_TIMEOUT, HANDSH
 use crate::patience::{Patience, Strangers};
 use crate::tls::{NodeTls, PROTOCOL_HTTP, TlsError};
 
-/// Serves `listener` with this node's certificate.
-///
-/// # Errors
-/// Only when the provider lacks TLS 1.3, which a build decides.
+/// Serves `listener` with this node's certificate. Fails only if the build lacks TLS 1.3.
 pub fn accept_stream(listener: TcpListener, tls: &Arc<NodeTls>) -> Result<Incoming, TlsError> {
     Ok(Incoming {
         listener,
@@ -63,7 +59,7 @@ pub struct TlsConn {
     patience: Patience,
 }
 
-/// The stream of accepted connections; it ends never.
+/// The endless stream of accepted connections.
 pub struct Incoming {
     listener: TcpListener,
     config: Arc<ServerConfig>,
@@ -78,7 +74,7 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    /// Hands connections of one protocol to somebody else, before their handshake is done.
+    /// Hands connections of one ALPN protocol to another thread before their handshake completes.
     #[must_use]
     pub fn divert(mut self, divert: Divert) -> Self {
         self.diverts.push(divert);
@@ -157,7 +153,7 @@ impl Stream for Incoming {
                     }
                     return Poll::Ready(Some(Ok(connection)));
                 }
-                // A failed, evicted or panicked handshake has left a place free.
+                // A handshake has failed, panicked or been evicted, which frees a slot.
                 Poll::Ready(None) => {}
             }
         }
@@ -192,7 +188,7 @@ async fn handshake(
     finish(timeout(HANDSHAKE_TIMEOUT, shake).await, addr)
 }
 
-/// The connection of a finished handshake; what went wrong is for the log only.
+/// Returns the connection of a successful handshake. Failures are only logged.
 pub(crate) fn finish(
     outcome: Result<io::Result<Option<TlsStream<TcpStream>>>, Elapsed>,
     addr: SocketAddr,

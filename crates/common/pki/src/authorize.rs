@@ -1,8 +1,7 @@
-//! Whether the peer of a request has the role that the call needs.
+//! Checks that the peer of a gRPC request has the role that the call needs.
 //!
-//! Owns: the reading of the peer from a request, and the refusal texts.
-//! Does not know: the store; whether a node was removed is asked there, by the caller.
-//! Invariant: no certificate answers Unauthenticated, a wrong one PermissionDenied.
+//! A missing certificate yields Unauthenticated, and the wrong role PermissionDenied. The caller
+//! must check separately whether the node has been removed.
 
 use base::Timestamp;
 use tonic::{Request, Status};
@@ -51,8 +50,8 @@ pub fn peer_identity<T>(request: &Request<T>) -> Option<&Identity> {
     peer_info(request)?.identity.as_deref()
 }
 
-/// The peer, when its role is among `roles` and its certificate is valid at `now`: a connection
-/// may be older than its certificate's end.
+/// Returns the peer if its role is among `roles` and its certificate is still valid at `now`. A
+/// connection can outlive its certificate.
 ///
 /// # Errors
 /// Unauthenticated without certificate, PermissionDenied with one that does not suffice.

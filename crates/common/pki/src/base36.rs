@@ -1,7 +1,5 @@
-//! Fixed-width base 36 text of big-endian byte strings.
-//!
-//! Owns: the conversion both ways. Does not know: what the bytes mean.
-//! Invariant: one value has one text; overlong, short and overflowing texts are refused.
+//! Converts big-endian byte strings to and from fixed-width base 36. Each value has exactly one
+//! valid text.
 
 /// Digits of `bytes` (big-endian), padded with `0` on the left to `width` characters.
 ///

@@ -1,8 +1,6 @@
-//! The cluster's certificate authority.
+//! The cluster CA: creates and loads the root, and signs node certificates.
 //!
-//! Owns: making and reading the root, and signing node certificates.
-//! Does not know: who may have a certificate; the caller has decided that.
-//! Invariant: nothing of a signing request but its public key reaches a certificate.
+//! The caller decides who gets a certificate. Only the public key is taken from a signing request.
 
 use std::fmt::{self, Debug, Formatter};
 use std::time::Duration;
@@ -46,22 +44,20 @@ pub struct IssuedCertificate {
 }
 
 impl RootCa {
-    /// A new root for a new cluster, valid for 20 years.
+    /// Generates the root of a new cluster, valid for 20 years.
     ///
     /// # Errors
-    /// When the system gives no entropy.
+    /// When the system has no entropy.
     pub fn generate(now: Timestamp) -> Result<Self, CaError> {
         let key = NodeKey::generate()?;
-        // One step below the root is for another root that takes over from this one.
+        // Allow one intermediate, for the cross-signed certificate of the next CA.
         let params = authority_params(now + limits::ROOT_EXPIRY, 1, now)?;
         let certificate = params.self_signed(&key.pair()?).map_err(CaError::Sign)?;
         Self::new(key, certificate.der().clone())
     }
 
-    /// Reads a root back from what [`Self::certificate_pem`] and [`Self::key_pem`] gave.
-    ///
-    /// # Errors
-    /// When either is damaged, they do not belong together or the certificate is no authority.
+    /// Loads a root from the output of [`Self::certificate_pem`] and [`Self::key_pem`]. Fails if
+    /// either is damaged, they don't match, or the certificate is not a CA.
     pub fn from_pem(certificate_pem: &str, key_pem: &str) -> Result<Self, CaError> {
         let der = single_certificate(certificate_pem)?;
         let key = NodeKey::from_pem(key_pem)?;
@@ -150,7 +146,7 @@ impl Debug for RootCa {
     }
 }
 
-/// The authority could not be made or read, or did not sign.
+/// The CA could not be created or loaded, or could not sign.
 #[derive(Debug, thiserror::Error)]
 pub enum CaError {
     /// The CA certificate text is not exactly one PEM certificate.
@@ -174,7 +170,7 @@ pub enum CaError {
     /// Only P-256 keys are certified.
     #[error("certificate signing request must hold a P-256 key")]
     RequestKey,
-    /// The system has no entropy to give.
+    /// The system has no entropy.
     #[error("no certificate serial could be drawn")]
     Entropy,
     /// The provider refused to sign.
@@ -211,7 +207,7 @@ fn single_certificate(pem_text: &str) -> Result<CertificateDer<'static>, CaError
     }
 }
 
-/// Every field of an authority's certificate. All have one name: their keys tell them apart.
+/// The fields of a CA certificate. All CAs have the same name, and differ by their keys.
 pub(crate) fn authority_params(
     not_after: Timestamp,
     steps: u8,

@@ -1,8 +1,7 @@
-//! TLS for those who ask a daemon from elsewhere, by an authority of the administrator's own.
+//! Mutual TLS for remote API clients, with a CA that the administrator provides.
 //!
-//! Owns: reading the three files that docker's clients have, and both ends of a connection.
-//! Does not know: the cluster's authority, or what is asked.
-//! Invariant: nobody is let in without a certificate of that authority.
+//! It uses the same three PEM files as Docker. Clients without a certificate from that CA are
+//! rejected.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,7 +22,7 @@ use crate::ca::certificates;
 use crate::limits::CLIENT_HANDSHAKE_TIMEOUT;
 use crate::verify::provider;
 
-/// PEM files: `ca.pem`, `cert.pem` and `key.pem` of docker's clients and daemons.
+/// PEM files: `ca.pem`, `cert.pem` and `key.pem` of Docker's clients and daemons.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientFiles {
     pub ca: PathBuf,
@@ -75,10 +74,7 @@ impl ClientFiles {
         Ok(Arc::new(roots))
     }
 
-    /// The daemon's end.
-    ///
-    /// # Errors
-    /// Names the file that cannot be used.
+    /// Builds the daemon's side. The error names the file that can't be used.
     pub fn acceptor(&self) -> Result<ClientAcceptor, ClientTlsError> {
         let clients = WebPkiClientVerifier::builder_with_provider(self.roots()?, provider());
         let config = ServerConfig::builder_with_provider(provider())
@@ -90,10 +86,7 @@ impl ClientFiles {
         Ok(ClientAcceptor(TlsAcceptor::from(Arc::new(config))))
     }
 
-    /// The client's end.
-    ///
-    /// # Errors
-    /// Names the file that cannot be used.
+    /// Builds the client's side. The error names the file that can't be used.
     pub fn connector(&self) -> Result<ClientConnector, ClientTlsError> {
         let servers = WebPkiServerVerifier::builder_with_provider(self.roots()?, provider());
         let config = ClientConfig::builder_with_provider(provider())
@@ -106,15 +99,13 @@ impl ClientFiles {
     }
 }
 
-/// Lets clients in.
+/// Accepts TLS connections from API clients.
 #[derive(Clone)]
 pub struct ClientAcceptor(TlsAcceptor);
 
 impl ClientAcceptor {
-    /// Lets a client in, and returns the subject of its certificate.
-    ///
-    /// # Errors
-    /// The client has no such certificate, or says nothing for long.
+    /// Completes the handshake and returns the client certificate's subject. Fails if the client
+    /// has no valid certificate or times out.
     pub async fn accept(
         &self,
         stream: TcpStream,
@@ -131,7 +122,7 @@ impl ClientAcceptor {
 pub struct ClientSubject {
     /// Its common name; when it has none, the whole subject.
     pub name: String,
-    /// Its organizations, as other systems read them, too.
+    /// The subject's organizations, which other systems also treat as groups.
     pub groups: Vec<String>,
 }
 
@@ -153,8 +144,7 @@ impl ClientSubject {
 pub struct ClientConnector(TlsConnector);
 
 impl ClientConnector {
-    /// # Errors
-    /// The daemon's certificate is not for `host`, or not of the authority, or it says nothing.
+    /// Fails if the daemon's certificate is not for `host` or not from the CA, or on a timeout.
     pub async fn connect(
         &self,
         host: &str,

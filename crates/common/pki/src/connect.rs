@@ -1,8 +1,5 @@
-//! The dialling side of a connection.
-//!
-//! Owns: TCP and TLS of a client, as the connector of a tonic endpoint.
-//! Does not know: which service is called.
-//! Invariant: dialling and handshake end within their limits, whatever the other side does.
+//! Dials other nodes over TLS, as a connector for tonic. Connecting and the handshake both have
+//! timeouts.
 
 use std::future::Future;
 use std::io;
@@ -39,10 +36,8 @@ impl Connector {
     }
 }
 
-/// A connector that shows this node's certificate and wants a manager of its cluster.
-///
-/// # Errors
-/// Only when the provider lacks TLS 1.3, which a build decides.
+/// Returns a dialer that presents this node's certificate and expects a manager of its cluster.
+/// Fails only if the build lacks TLS 1.3.
 pub fn connector(tls: &Arc<NodeTls>, expected: ExpectedPeer) -> Result<Connector, TlsError> {
     connector_for(tls, expected, PROTOCOL_HTTP)
 }
@@ -79,16 +74,14 @@ pub fn channel(address: &str, connector: Connector) -> Result<Channel, AddressEr
     Ok(endpoint.connect_with_connector_lazy(connector))
 }
 
-/// The text is not an address to dial.
+/// The text is not a `host:port` address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("address must be host:port, not {0:?}")]
 pub struct AddressError(String);
 
 impl Connector {
-    /// Opens a connection to `address`, for whoever speaks something else than gRPC on it.
-    ///
-    /// # Errors
-    /// Nobody is there in time, or the other end is not who it should be.
+    /// Opens a plain TLS stream to `address`, for protocols other than gRPC. Fails on a timeout, or
+    /// if the peer is not the expected one.
     pub async fn open(
         &self,
         address: &str,
@@ -138,13 +131,13 @@ async fn dial(config: Arc<ClientConfig>, authority: &str) -> io::Result<TlsStrea
         .await
         .map_err(|_| late("no connection to"))??;
     tcp.set_nodelay(true)?;
-    // The name is fixed: who the peer is stands in its subject, which the verifier reads.
+    // The name is fixed. The verifier reads the peer's identity from its subject.
     let name = ServerName::try_from(Role::Manager.unit()).map_err(io::Error::other)?;
     timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, tcp))
         .await
         .map_err(|_| late("no tls handshake with"))?
 }
 
-/// Room for one large log entry on the way, so that a stream is not stalled by round trips.
+/// Large enough for one big log entry in flight, so that round trips don't stall a stream.
 const STREAM_WINDOW: u32 = 8 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;

@@ -1,7 +1,6 @@
-//! The key that encrypts a manager's log and snapshots.
+//! The key that encrypts a manager's Raft log and snapshots, and its file.
 //!
-//! Owns: the 32 bytes and their file. Does not know: what is encrypted, and how.
-//! Invariant: an existing key file is never overwritten: with it goes all that it encrypts.
+//! An existing key file is never overwritten, because everything it encrypts would be lost.
 
 use std::fmt::{self, Debug, Formatter};
 use std::io;
@@ -18,10 +17,10 @@ use crate::token::random;
 pub struct DataKey([u8; 32]);
 
 impl DataKey {
-    /// Draws a new key.
+    /// Generates a new key.
     ///
     /// # Errors
-    /// When the system gives no entropy.
+    /// When the system has no entropy.
     pub fn generate() -> Result<Self, DataKeyError> {
         random().map(Self).ok_or(DataKeyError::Entropy)
     }
@@ -82,10 +81,10 @@ impl Debug for DataKey {
     }
 }
 
-/// The data key could not be made, read or written.
+/// The data key could not be generated, read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum DataKeyError {
-    /// The system has no entropy to give.
+    /// The system has no entropy.
     #[error("no data key could be drawn")]
     Entropy,
     /// The file is not a data key: restore it, without it the log cannot be read.

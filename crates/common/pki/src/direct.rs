@@ -1,7 +1,5 @@
-//! One connection between two nodes of any role, which expect each other.
-//!
-//! Owns: both handshakes. Does not know: how the two have agreed on it.
-//! Invariant: each end accepts the certificate of the one node that it expects.
+//! A direct TLS connection between two nodes of any role. Each end accepts only the certificate of
+//! the node it expects.
 
 use std::io;
 use std::sync::Arc;
@@ -19,7 +17,7 @@ use crate::limits::HANDSHAKE_TIMEOUT;
 use crate::tls::PROTOCOL_HTTP;
 use crate::{ExpectedPeer, NodeTls, Role, TlsConn, accept_stream};
 
-/// Waits for the connection of `node`, and closes the port. Those of others are dropped.
+/// Waits for `node` to connect, then closes the port. Connections from others are dropped.
 ///
 /// # Errors
 /// When the port fails.
@@ -33,10 +31,7 @@ pub async fn accept(listener: TcpListener, tls: &Arc<NodeTls>, node: Id) -> io::
     Err(io::ErrorKind::UnexpectedEof.into())
 }
 
-/// Shakes hands with `node`.
-///
-/// # Errors
-/// When somebody else answers, or nobody in time.
+/// Performs the handshake with `node`. Fails if another node answers, or on a timeout.
 pub async fn connect(
     tcp: TcpStream,
     tls: &Arc<NodeTls>,

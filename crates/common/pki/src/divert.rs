@@ -1,9 +1,7 @@
-//! Connections of one protocol, served by another thread than all others.
+//! Hands connections of one ALPN protocol to another thread, right after the ClientHello.
 //!
-//! Owns: the handing over of an accepted socket, with the greeting that was read from it.
-//! Does not know: what is served on either side.
-//! Invariant: after the hand-over nothing of the first thread is needed for the connection, so
-//! that its load cannot delay what is urgent. A taker that is behind loses the connection.
+//! From then on the connection doesn't depend on the accepting thread, whose load therefore can't
+//! delay urgent traffic such as Raft's. If the receiver is backed up, the connection is dropped.
 
 use std::io;
 use std::net::SocketAddr;
@@ -22,14 +20,14 @@ use crate::accept::{TlsConn, finish};
 use crate::limits::{DIVERTED_HANDSHAKE_TIMEOUT, DIVERTED_HANDSHAKES_MAX};
 use crate::tls::{NodeTls, TlsError};
 
-/// Which connections go where.
+/// Routes the connections of one protocol to a channel.
 #[derive(Debug, Clone)]
 pub struct Divert {
     protocol: &'static [u8],
     taker: mpsc::Sender<DivertedConnection>,
 }
 
-/// A connection whose client has greeted and whose handshake is still to be done.
+/// A connection whose ClientHello has been read, but whose handshake is not complete.
 pub struct DivertedConnection {
     accepted: Accepted,
     tcp: std::net::TcpStream,
@@ -59,8 +57,8 @@ impl Divert {
     }
 }
 
-/// The connections that arrive in `diverted`, with their handshakes done on the thread that polls
-/// the stream. Peers without certificate are sent away.
+/// Completes the handshakes of the connections in `diverted`, on the thread that polls the stream.
+/// Peers without a certificate are rejected.
 ///
 /// # Errors
 /// Only when the provider lacks TLS 1.3, which a build decides.

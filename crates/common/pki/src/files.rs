@@ -1,10 +1,8 @@
-//! A node's key, certificate and roots on disk.
+//! Stores a node's identity as `node.key`, `node.crt` and `ca.crt` (0600) in one directory (0700).
 //!
-//! Owns: `node.key`, `node.crt`, `ca.crt` in one directory (0700), each 0600, and atomic writes.
-//! Does not know: how they are obtained or used.
-//! Invariant: at every moment, also in a crash, the directory holds a key that fits its
-//! certificate, or no certificate: the key file holds old and new key while the certificate is
-//! replaced.
+//! Even after a crash, the directory holds either a key that matches its certificate, or no
+//! certificate. To ensure that, the key file holds both the old and the new key while the
+//! certificate is being replaced.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -43,7 +41,7 @@ impl IdentityFiles {
         Self { dir: dir.into(), lock: DiskLock::default() }
     }
 
-    /// The same, whose key is locked.
+    /// Encrypts the key file with the autolock key.
     #[must_use]
     pub fn locked_by(self, lock: DiskLock) -> Self {
         Self { lock, ..self }
@@ -158,7 +156,8 @@ impl FilesError {
     }
 }
 
-/// Makes a directory that only its owner may enter, and those above it; one that is there stays.
+/// Creates a directory that only its owner can enter, and its parents. An existing one is left
+/// alone.
 ///
 /// # Errors
 /// When it cannot be made.
@@ -210,7 +209,7 @@ pub(crate) fn read_private(path: &Path) -> Result<Option<Zeroizing<String>>, Fil
     Ok(Some(text))
 }
 
-/// Every readable key of a file; damaged blocks are passed over, another may fit.
+/// Returns every readable key in a file. Damaged blocks are skipped, since another key may match.
 fn keys_of(text: &str) -> Vec<NodeKey> {
     const END: &str = "-----END PRIVATE KEY-----";
     text.split_inclusive(END).filter_map(|block| NodeKey::from_pem(block.trim()).ok()).collect()

@@ -1,8 +1,7 @@
-//! Who a certificate says its holder is.
+//! Reads a node's ID, role and cluster from its certificate's subject.
 //!
-//! Owns: the role, and the reading of node, role and cluster out of a certificate's subject.
-//! Does not know: whether the certificate is trusted; the verifiers have answered that before.
-//! Invariant: an identity is complete: a subject with a part missing or doubled is refused.
+//! A subject with a missing or repeated part is rejected. Whether the certificate is trusted is
+//! checked in `verify`.
 
 use std::fmt::{self, Display, Formatter};
 use std::str::FromStr;
@@ -19,7 +18,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// The organisational unit that stands for this role.
+    /// The organizational unit for this role.
     #[must_use]
     pub const fn unit(self) -> &'static str {
         match self {
@@ -100,7 +99,7 @@ pub enum IdentityError {
     /// The bytes are not one X.509 certificate: the file or the peer is damaged.
     #[error("not an x509 certificate")]
     Certificate,
-    /// A part of the subject is missing or stands there twice.
+    /// A part of the subject is missing or repeated.
     #[error("certificate subject must have exactly one {0}")]
     Subject(&'static str),
     /// CN or O is not an identity.
@@ -111,7 +110,7 @@ pub enum IdentityError {
     Role(String),
 }
 
-/// The machine's wall clock, for whoever wires a time argument of this crate.
+/// The wall clock, for callers that must pass a time to this crate.
 #[must_use]
 pub fn wall_now() -> Timestamp {
     let since_epoch = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);

@@ -1,7 +1,5 @@
-//! A node's private key, and the signing request made from it.
-//!
-//! Owns: the P-256 key in PKCS#8 PEM. Does not know: where it is stored, who signs for it.
-//! Invariant: the key text is wiped when dropped and is not in `Debug`.
+//! A node's P-256 private key, and the signing request made from it. The key is zeroed on drop and
+//! left out of `Debug`.
 
 use std::fmt::{self, Debug, Formatter};
 
@@ -41,13 +39,13 @@ impl NodeKey {
         &self.pem
     }
 
-    /// The uncompressed public point, as it stands in a certificate.
+    /// The uncompressed public point, as it appears in a certificate.
     #[must_use]
     pub fn public(&self) -> &[u8] {
         &self.public
     }
 
-    /// A signing request for this key. It asks for nothing: the authority decides every field.
+    /// Creates a signing request that asks for nothing, since the CA sets every field.
     ///
     /// # Errors
     /// When signing fails, which only a broken provider does.
@@ -75,10 +73,10 @@ impl Debug for NodeKey {
     }
 }
 
-/// A key could not be made, read or used.
+/// A key could not be generated, read or used.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// The system has no entropy to give.
+    /// The system has no entropy.
     #[error("no private key could be generated")]
     Generate(#[source] rcgen::Error),
     /// The text is damaged or of another kind. The source is left out: it could quote the key.

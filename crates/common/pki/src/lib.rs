@@ -1,8 +1,7 @@
-//! Identity of nodes: certificate authority, join tokens, certificates, TLS and keys at rest.
+//! Node identity and mutual TLS: the cluster CA, join tokens, certificates, and keys at rest.
 //!
-//! Owns: who a peer is, how that is proven on a connection, and the key files on disk.
-//! Does not know: what a role may do beyond its name, the store, the services on a connection.
-//! Invariant: a private key or a token's secret never appears in `Debug`, a log or an error.
+//! This crate establishes who a peer is. What a role may do is decided elsewhere. Private keys and
+//! token secrets never appear in `Debug` output, logs or errors.
 
 pub mod accept;
 pub mod authorize;

@@ -1,19 +1,17 @@
-//! Every bound of this crate, with its reason.
-//!
-//! Owns: the numbers. Does not know: who uses them.
-//! Invariant: a bound that a user can meet is also named in the error that reports it.
+//! Limits and timeouts of this crate, each with its reason. Errors name any limit that a user can
+//! hit.
 
 use std::time::Duration;
 
 use base::Millis;
 
-/// Life of a node certificate unless the cluster says otherwise: 90 days, as docker's.
+/// Life of a node certificate unless the cluster says otherwise: 90 days, as Docker's.
 pub const CERTIFICATE_EXPIRY_DEFAULT: Millis = Millis::from_secs(90 * 24 * 3_600);
 /// Shorter lives leave no room for a renewal with retries.
 pub const CERTIFICATE_EXPIRY_MIN: Millis = Millis::from_secs(3_600);
-/// Certificates begin this long before they are issued, for clocks that run late.
+/// Certificates are valid from this long before they are issued, to allow for slow clocks.
 pub const CERTIFICATE_BACKDATE: Millis = Millis::from_secs(3_600);
-/// Life of a cluster's root certificate: 20 years, as docker's.
+/// Life of a cluster's root certificate: 20 years, as Docker's.
 pub const ROOT_EXPIRY: Millis = Millis::from_secs(20 * 365 * 24 * 3_600);
 
 /// A signing request is a few hundred bytes; nothing honest is larger.
@@ -25,20 +23,21 @@ pub const CHAIN_CERTIFICATES_MAX: usize = 8;
 pub const HANDSHAKES_MAX: usize = 1_024;
 /// Connections of a diverted protocol whose handshake is not done yet, together.
 pub const DIVERTED_HANDSHAKES_MAX: usize = 512;
-/// Limit for the handshake of a diverted connection. Such connections are urgent, and between
-/// machines that answer at once: the rest is in the way.
+/// The handshake timeout for diverted connections. They are urgent and between responsive machines,
+/// so a slow one only blocks others.
 pub const DIVERTED_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-/// When all places are taken, a handshake older than this gives up its place.
+/// When all slots are taken, a handshake older than this is evicted.
 pub const HANDSHAKE_EVICT_AGE: Duration = Duration::from_millis(500);
 /// From accept or dial to a finished handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// From a finished handshake to a peer's greeting, which clients send at once.
+/// From the end of the handshake to the HTTP/2 preface, which clients send at once.
 pub const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
-/// Length of the greeting of HTTP/2; before it no other limit of that protocol holds.
+/// The length of the HTTP/2 preface. None of that protocol's own limits apply before it.
 pub const GREETING_BYTES: usize = 24;
-/// Connections without a certificate, together: nodes that join, each for a moment.
+/// Concurrent connections without a certificate. Only joining nodes need one, briefly.
 pub const STRANGERS_MAX: usize = 512;
-/// A connection without a certificate ends after this long: a join asks once, for 10 s at most.
+/// A connection without a certificate is closed after this long. A join makes one request of at
+/// most 10 s.
 pub const STRANGER_LIFE: Duration = Duration::from_secs(30);
 /// Pause after `accept` failed (no file descriptors left), before the next attempt.
 pub const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -57,5 +56,5 @@ pub const RENEWAL_RETRY_CAP: Millis = Millis::from_secs(3_600);
 /// Larger key or certificate files are not ours.
 pub const KEY_FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Until a client of docker's API has shown its certificate.
+/// How long an API client may take to present its certificate.
 pub const CLIENT_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,7 +1,5 @@
-//! Listening on a port, of both families where no address is named.
-//!
-//! Owns: the meaning of `0.0.0.0`. Does not know: what is served.
-//! Invariant: a host without IPv6 is served as well as one without IPv4.
+//! Binds TCP listeners. `0.0.0.0` means all addresses of both families, and works on hosts that
+//! lack either.
 
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -12,8 +10,8 @@ use tokio::net::{TcpListener, TcpSocket};
 /// Connections that wait to be accepted, as the standard library has it.
 const BACKLOG: u32 = 1_024;
 
-/// Listens at `address`. `0.0.0.0` is every address of the host, as for programs in Go, docker's
-/// among them: net/ipsock_posix.go, `favoriteAddrFamily`.
+/// Listens on `address`. As in Go programs such as Docker, `0.0.0.0` includes IPv6 (see
+/// `favoriteAddrFamily` in net/ipsock_posix.go).
 ///
 /// # Errors
 /// When the address is not this host's, or somebody listens there.

@@ -1,9 +1,7 @@
-//! The lock of a manager's secret files: without its key a stolen disk is of no use.
+//! Autolock: encrypts a manager's key files with the unlock key, so that a stolen disk is useless.
 //!
-//! Owns: the key's text, the form of a locked file, and changing the key of files that are there.
-//! Does not know: which files are secret.
-//! Invariant: at every moment, also in a crash, all files of a lock open with one key: the one
-//! before or the one after.
+//! Even after a crash during a key change, all files open with a single key, either the old or the
+//! new one.
 
 use std::fmt::{self, Debug, Formatter};
 use std::path::{Path, PathBuf};
@@ -18,12 +16,12 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 use crate::files::{FilesError, read_private, write_atomic};
 use crate::token::random;
 
-/// The key that an administrator keeps, written as Swarm's.
+/// The key that an administrator keeps, in Swarm's text format.
 #[derive(Clone, PartialEq, Eq, Zeroize, ZeroizeOnDrop)]
 pub struct UnlockKey([u8; 32]);
 
 impl UnlockKey {
-    /// Draws a new key; `None` when the system has no entropy to give.
+    /// Generates a key. Returns `None` if the system has no entropy.
     #[must_use]
     pub fn generate() -> Option<Self> {
         random().map(Self)
@@ -48,7 +46,7 @@ impl UnlockKey {
         LessSafeKey::new(key)
     }
 
-    /// One line of a locked file; `None` when the system has no entropy to give.
+    /// Encrypts `text` as one line of a locked file. Returns `None` if the system has no entropy.
     fn seal(&self, path: &Path, text: &str) -> Option<String> {
         let nonce: [u8; NONCE_LEN] = random()?;
         // Sealed in place and never moved, so that no copy of the text stays in memory.
@@ -68,7 +66,7 @@ impl UnlockKey {
     }
 }
 
-/// A file that stands in another's place does not open.
+/// Binds the ciphertext to its file name, so that swapped files don't open.
 fn bound(path: &Path) -> Aad<&[u8]> {
     Aad::from(path.file_name().map_or(&[][..], std::ffi::OsStr::as_encoded_bytes))
 }
@@ -89,12 +87,12 @@ impl Debug for UnlockKey {
     }
 }
 
-/// The text is not that of a key: copy all of it.
+/// The text is not an unlock key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("an unlock key begins with SWMKEY-1- and has 43 letters and digits more")]
 pub struct NoUnlockKey;
 
-/// Keys that lock a node's secret files, for all who read and write them.
+/// The keys that encrypt a node's secret files, shared by all their readers and writers.
 #[derive(Debug, Clone, Default)]
 pub struct DiskLock(Arc<Mutex<Keys>>);
 
@@ -111,13 +109,13 @@ impl DiskLock {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `true` if files are written locked with this key, or in clear without one.
+    /// `true` if files are written with this key, or unencrypted for `None`.
     #[must_use]
     pub fn is(&self, key: Option<&UnlockKey>) -> bool {
         self.keys().locks.iter().eq(key)
     }
 
-    /// Takes the key if it opens all these files; whether it does.
+    /// Adopts the key if it opens all these files, and returns whether it did.
     ///
     /// # Errors
     /// When a file cannot be read.
@@ -133,16 +131,12 @@ impl DiskLock {
         Ok(true)
     }
 
-    /// Locks these files with another key, or writes them in clear. After a failure it may be asked
-    /// again.
-    ///
-    /// # Errors
-    /// When a file cannot be read or written.
+    /// Re-encrypts these files with another key, or decrypts them. Safe to retry after a failure.
     pub fn change(&self, key: Option<UnlockKey>, files: &[PathBuf]) -> Result<(), FilesError> {
         let mut keys = self.keys();
         let old = keys.locks.clone();
         keys.earlier.extend(old.iter().cloned());
-        // With both keys first, so that no crash leaves files that no single key opens.
+        // Write both keys first, so that after a crash a single key still opens all files.
         if let (Some(new), false) = (&key, old.is_empty()) {
             keys.locks = [std::slice::from_ref(new), &old].concat();
             keys.rewrite(files)?;
@@ -156,7 +150,7 @@ impl DiskLock {
         rewritten
     }
 
-    /// Begins anew, with files in clear.
+    /// Forgets all keys, so that files are written unencrypted.
     pub fn reset(&self) {
         *self.keys() = Keys::default();
     }
@@ -253,7 +247,7 @@ mod tests {
         assert!(!stranger.unlock(key(2), &files).unwrap());
         assert!(stranger.unlock(key(1), &files).unwrap());
         assert_eq!(stranger.read(&files[1]).unwrap().unwrap().as_str(), "a secret\n");
-        // Nor does one in the place of the other.
+        // A file that was swapped for another doesn't open either.
         std::fs::copy(&files[0], &files[1]).unwrap();
         assert!(!opens(&files, key(1)));
     }

@@ -1,9 +1,7 @@
-//! How long a finished connection is borne that shows nothing or nobody.
+//! Closes connections that stay anonymous or silent after their handshake.
 //!
-//! Owns: the deadline of a connection, and the list of those without a certificate.
-//! Does not know: what is spoken over it.
-//! Invariant: without a certificate nobody holds a connection for longer than a join takes, and
-//! never more than a fixed number do; with one, nobody holds it who does not speak.
+//! Only a fixed number of connections may lack a certificate, and none for longer than a join
+//! takes. A client with a certificate must send its HTTP/2 preface promptly.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -16,7 +14,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::limits::{GREETING_BYTES, GREETING_TIMEOUT, STRANGER_LIFE, STRANGERS_MAX};
 
-/// Limits on how long one connection may last.
+/// Decides when a connection must be closed.
 #[derive(Debug)]
 pub(crate) struct Patience {
     begun: Instant,
@@ -25,7 +23,7 @@ pub(crate) struct Patience {
     is_stranger: bool,
     /// `None` when the connection may last.
     deadline: Option<Pin<Box<Sleep>>>,
-    /// Ends when newer strangers need the place.
+    /// Resolves when newer anonymous connections need the slot.
     place: Option<oneshot::Receiver<()>>,
 }
 
@@ -40,7 +38,7 @@ impl Patience {
         self.place = Some(place);
     }
 
-    /// The peer has sent something.
+    /// Counts bytes received from the peer.
     pub(crate) fn heard(&mut self, bytes: usize) {
         if self.missing == 0 {
             return;
@@ -69,14 +67,14 @@ impl Patience {
     }
 }
 
-/// The open connections of strangers, the oldest first.
+/// The open connections without a certificate, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Strangers {
     places: VecDeque<oneshot::Sender<()>>,
 }
 
 impl Strangers {
-    /// A place for one more; when there is none, the oldest loses its.
+    /// Takes a slot, evicting the oldest connection if none is free.
     pub(crate) fn enter(&mut self) -> oneshot::Receiver<()> {
         if self.places.len() >= STRANGERS_MAX {
             self.places.retain(|place| !place.is_closed());

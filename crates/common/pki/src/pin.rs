@@ -1,8 +1,6 @@
-//! The client of a node that has a join token and no certificate.
+//! The TLS client of a joining node, which has a join token but no certificate yet.
 //!
-//! Owns: the check of the manager's root against the token, and the root found that way.
-//! Does not know: what is sent over the connection.
-//! Invariant: not one byte of the secret is sent before the root's digest has been matched.
+//! The manager's root is checked against the token's digest before any byte of the secret is sent.
 
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -1,7 +1,5 @@
-//! When a node renews its certificate.
-//!
-//! Owns: the two decisions, as pure functions. Does not know: clocks, randomness, the network.
-//! Invariant: the renewal lies between 50 and 80 % of the certificate's life, spread over nodes.
+//! Decides when a node renews its certificate: between 50 and 80 % of its lifetime, with jitter to
+//! spread the nodes out.
 
 use base::{Millis, Timestamp};
 

@@ -1,9 +1,7 @@
-//! One authority after another.
+//! CA rotation: cross-signs the new CA with the old one, and computes digests of root sets.
 //!
-//! Owns: the certificate that the old one gives to the new one's key, and names for sets of roots.
-//! Does not know: which nodes trust whom.
-//! Invariant: a node that trusts either authority believes a certificate of the new one that comes
-//! with the link.
+//! With the cross-signed certificate in the chain, a certificate from the new CA is accepted by
+//! nodes that trust either CA.
 
 use base::Timestamp;
 use rustls_pki_types::CertificateDer;
@@ -12,10 +10,10 @@ use crate::ca::{self, CaError, RootCa};
 use crate::token::CaDigest;
 
 impl RootCa {
-    /// Certifies the key of the authority that takes over from this one, PEM.
+    /// Certifies the key of the next CA, and returns the certificate as PEM.
     ///
     /// # Errors
-    /// When the system gives no entropy, or the provider refuses to sign.
+    /// When the system has no entropy, or the provider refuses to sign.
     pub fn link_to(&self, next: &Self, now: Timestamp) -> Result<String, CaError> {
         let params = ca::authority_params(self.not_after().min(next.not_after()), 0, now)?;
         let linked = params.signed_by(&next.key().pair()?, &self.issuer()?);
@@ -23,8 +21,8 @@ impl RootCa {
     }
 }
 
-/// Names the authorities of a PEM text, whatever its spaces and lines; a node says it of those that
-/// it trusts.
+/// A digest of the roots in a PEM text, independent of whitespace. Nodes report it for the CAs they
+/// trust.
 ///
 /// # Errors
 /// When the text does not hold certificates.
@@ -50,7 +48,7 @@ mod tests {
     use crate::key::NodeKey;
     use crate::verify::Trust;
 
-    /// `true` if a node that trusts these roots believes a server with that chain.
+    /// `true` if a node with these roots accepts a server with this chain.
     fn is_believed(chain: &str, roots: &str) -> bool {
         let (chain, roots) = (ca::certificates(chain).unwrap(), ca::certificates(roots).unwrap());
         let trust = Trust::new(&roots).unwrap();

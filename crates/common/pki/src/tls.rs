@@ -1,9 +1,7 @@
-//! A node's TLS identity and trust, replaceable while connections are open.
+//! A node's TLS certificate and trusted roots, which can be replaced while connections are open.
 //!
-//! Owns: the certificate shown to peers and the roots believed, for clients and servers alike.
-//! Does not know: sockets, gRPC, who is connected.
-//! Invariant: each handshake uses one certificate and one trust, the newest; open connections
-//! keep what they began with, and nothing (ticket, session) lets an old identity return.
+//! Each handshake uses the newest certificate and roots, and open connections keep theirs. Session
+//! resumption is off, so an old identity can't come back.
 
 use std::fmt::{self, Debug, Formatter};
 use std::sync::Arc;
@@ -30,7 +28,7 @@ pub struct NodeTls {
 
 struct Own {
     identity: Identity,
-    /// Names the roots believed.
+    /// The digest of the trusted roots.
     trust_name: String,
     /// Shown to servers: the chain alone.
     client: Arc<CertifiedKey>,
@@ -48,11 +46,8 @@ impl NodeTls {
         Ok(Arc::new(Self { own: ArcSwap::from_pointee(own), trust: ArcSwap::from_pointee(trust) }))
     }
 
-    /// Shows and believes something else from the next handshake on. Nothing is changed when the
-    /// new material is refused.
-    ///
-    /// # Errors
-    /// As [`Self::new`]; and when node or cluster would change.
+    /// Uses a new certificate and roots from the next handshake on. Fails like [`Self::new`], and
+    /// if the node or cluster would change. Nothing changes on failure.
     pub fn replace(&self, key: &NodeKey, chain_pem: &str, roots_pem: &str) -> Result<(), TlsError> {
         let (own, trust) = load(key, chain_pem, roots_pem)?;
         let before = self.identity();
@@ -71,7 +66,7 @@ impl NodeTls {
         self.own.load().identity.clone()
     }
 
-    /// Names the roots believed: see [`crate::trust_of`].
+    /// The digest of the trusted roots. See [`crate::trust_of`].
     #[must_use]
     pub fn trust_name(&self) -> String {
         self.own.load().trust_name.clone()
@@ -165,7 +160,7 @@ pub enum TlsError {
     Identity(#[from] IdentityError),
 }
 
-/// The answer to "which certificate", read anew for each handshake.
+/// Looks up the current certificate for each handshake.
 #[derive(Debug)]
 struct CertificateResolver(Arc<NodeTls>);
 

@@ -1,7 +1,6 @@
-//! Join tokens: `SWMTKN-1-<digest of the CA>-<secret>`.
+//! Join tokens: `SWMTKN-1-<CA digest>-<secret>`.
 //!
-//! Owns: making, reading and comparing them. Does not know: which role a secret stands for.
-//! Invariant: secrets are compared in constant time, wiped on drop and absent from `Debug`.
+//! Secrets are compared in constant time, zeroed on drop and left out of `Debug`.
 
 use std::fmt::{self, Debug, Display, Formatter};
 use std::str::FromStr;
@@ -44,10 +43,10 @@ impl Debug for CaDigest {
 pub struct TokenSecret([u8; 16]);
 
 impl TokenSecret {
-    /// Draws a new secret.
+    /// Generates a new secret.
     ///
     /// # Errors
-    /// When the system gives no entropy.
+    /// When the system has no entropy.
     pub fn mint() -> Result<Self, TokenError> {
         random().map(Self).ok_or(TokenError::Entropy)
     }
@@ -64,7 +63,7 @@ impl TokenSecret {
         &self.0
     }
 
-    /// The 25 characters that stand in the token; a secret.
+    /// The secret as the 25 characters of the token.
     #[must_use]
     pub fn text(&self) -> Zeroizing<String> {
         Zeroizing::new(base36::encode(&self.0, SECRET_LEN))
@@ -72,7 +71,7 @@ impl TokenSecret {
 }
 
 impl PartialEq for TokenSecret {
-    /// Takes the same time wherever the first difference stands.
+    /// Compares in constant time.
     fn eq(&self, other: &Self) -> bool {
         self.0.ct_eq(&other.0).into()
     }
@@ -86,7 +85,7 @@ impl Debug for TokenSecret {
     }
 }
 
-/// Token that a joining node is given: which cluster to trust, and the right to join it.
+/// The token for a joining node: which cluster to trust, and the secret that lets it join.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinToken {
     pub digest: CaDigest,
@@ -94,10 +93,10 @@ pub struct JoinToken {
 }
 
 impl JoinToken {
-    /// A fresh secret for the cluster whose authority has that digest.
+    /// Generates a token for the cluster whose CA has this digest.
     ///
     /// # Errors
-    /// When the system gives no entropy.
+    /// When the system has no entropy.
     pub fn mint(digest: CaDigest) -> Result<Self, TokenError> {
         Ok(Self { digest, secret: TokenSecret::mint()? })
     }
@@ -153,12 +152,12 @@ pub enum TokenError {
         "--token: invalid join token: the secret must be {SECRET_LEN} characters of 0-9 and a-z"
     )]
     Secret,
-    /// The system has no entropy to give.
+    /// The system has no entropy.
     #[error("no secret for a join token could be drawn")]
     Entropy,
 }
 
-/// Bytes from the operating system; `None` when it has none to give.
+/// Random bytes from the operating system, or `None` if it has no entropy.
 pub(crate) fn random<const N: usize>() -> Option<[u8; N]> {
     let mut bytes = [0; N];
     ring::rand::SystemRandom::new().fill(&mut bytes).ok()?;

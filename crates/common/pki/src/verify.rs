@@ -1,8 +1,6 @@
-//! Verifiers of peers, over trust that may be replaced while connections are open.
+//! rustls verifiers that check a peer's chain, role, cluster and node ID against the current roots.
 //!
-//! Owns: chain, name, role, cluster and node checks of a handshake.
-//! Does not know: which certificate this node shows, what a role may do.
-//! Invariant: nothing is accepted that webpki refuses; the checks here only take away.
+//! They only add restrictions: nothing that webpki rejects is accepted.
 
 use std::sync::Arc;
 
@@ -23,7 +21,7 @@ use crate::pin::Pin;
 use crate::tls::NodeTls;
 use crate::token::CaDigest;
 
-/// The roots a node believes, with the verifiers made from them.
+/// The roots that a node trusts, with the verifiers built from them.
 #[derive(Debug)]
 pub(crate) struct Trust {
     server: Arc<WebPkiServerVerifier>,
@@ -65,7 +63,7 @@ pub struct ExpectedPeer {
     pub node: Option<Id>,
 }
 
-/// A server of this node's cluster.
+/// Accepts a server of this node's cluster.
 #[derive(Debug)]
 pub(crate) struct ServerCheck {
     pub(crate) tls: Arc<NodeTls>,
@@ -123,7 +121,7 @@ impl ServerCertVerifier for ServerCheck {
     }
 }
 
-/// A client that shows no certificate, or one of this node's cluster.
+/// Accepts a client of this node's cluster, or one without a certificate.
 #[derive(Debug)]
 pub(crate) struct ClientCheck {
     pub(crate) tls: Arc<NodeTls>,
@@ -176,7 +174,7 @@ impl ClientCertVerifier for ClientCheck {
     }
 }
 
-/// A manager whose root has the digest of a join token. What was found is left in `pin`.
+/// Accepts a manager whose root matches a join token's digest, and records the result in `pin`.
 #[derive(Debug)]
 pub(crate) struct PinCheck {
     pub(crate) pin: Arc<Pin>,
@@ -244,7 +242,7 @@ impl ServerCertVerifier for PinCheck {
     }
 }
 
-/// The peer has a good certificate and is not whom this node wants to talk to.
+/// The peer is not the one this node meant to reach.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum PeerMismatch {
     /// A worker answered where a manager was expected.
@@ -256,7 +254,7 @@ pub enum PeerMismatch {
     /// The address belongs to another node by now.
     #[error("peer must be node {expected}, its certificate says {found}")]
     Node { expected: Id, found: Id },
-    /// The token is of another cluster, or somebody is in between.
+    /// The token is for another cluster, or the connection is being intercepted.
     #[error("remote CA does not match fingerprint: the token is of another cluster")]
     Digest,
     /// The pinned certificate is no root.

@@ -1,4 +1,5 @@
-//! Handshakes over loopback: who is accepted, who is refused, and what a swap changes.
+//! Tests handshakes over loopback: who is accepted, who is rejected, and what replacing a
+//! certificate changes.
 
 #![allow(clippy::unwrap_used)]
 
@@ -94,7 +95,7 @@ async fn ping(client: &mut Client) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Says as much as a greeting has; who says less is not borne for long.
+/// Sends as many bytes as the HTTP/2 preface has. A client that sends fewer is disconnected.
 async fn greet(client: &mut Client) {
     for _ in 0..limits::GREETING_BYTES.div_ceil(4) {
         ping(client).await.unwrap();

@@ -1,9 +1,7 @@
-//! Go templates in specs, and in secrets and configs, filled in for each task.
+//! Expands Go templates in service specs, secrets and configs, for each task.
 //!
-//! Owns: the names that a template may use, which are docker's.
-//! Does not know: where a task runs; it is told.
-//! Invariant: a name that does not exist is an error, never an empty text; a text without `{{`
-//! comes back as it is.
+//! The available names are Docker's. An unknown name is an error, never an empty string. Text
+//! without `{{` is returned unchanged.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
@@ -11,7 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use gtmpl_ng::{Context, Func, FuncError, Template, Value};
 use types::{ContainerSpec, Fault, Labels};
 
-/// Values that a template is filled in with.
+/// The values that a template can refer to.
 #[derive(Clone, Debug, Default)]
 pub struct Scope {
     pub service_id: String,
@@ -27,7 +25,7 @@ pub struct Scope {
     pub slot: String,
 }
 
-/// Values that the templates of secrets and configs may quote besides, by name.
+/// The secrets, configs and variables that a templated secret or config can include by name.
 #[derive(Default)]
 pub struct Quotes {
     pub secrets: BTreeMap<String, String>,
@@ -36,7 +34,7 @@ pub struct Quotes {
 }
 
 impl Scope {
-    /// One that every name of a template exists in, to try it out before there is a task.
+    /// A context with every name set, for validating a template before there is a task.
     #[must_use]
     pub fn sample() -> Self {
         // As long as they are, so that a template may cut them.
@@ -93,7 +91,7 @@ impl Scope {
         ])
     }
 
-    /// The text with its templates filled in.
+    /// Expands the templates in `text`.
     ///
     /// # Errors
     /// What is wrong with a template.
@@ -101,10 +99,8 @@ impl Scope {
         self.render(text, &[("join", join as Func)])
     }
 
-    /// The same for the content of a secret or config.
-    ///
-    /// # Errors
-    /// What is wrong with a template, or the name of what it may not quote.
+    /// Expands the content of a secret or config. Fails if it includes something that the task
+    /// doesn't have.
     pub fn expand_content(&self, text: &str, quotes: Quotes) -> Result<String, String> {
         QUOTES.with_borrow_mut(|known| *known = quotes);
         let functions: [(&str, Func); 4] =
@@ -127,11 +123,7 @@ impl Scope {
         template.render(&Context::from(self.value())).map_err(|error| error.to_string())
     }
 
-    /// Fills in everything of a container that may hold templates: values of variables, the host
-    /// name, mounts.
-    ///
-    /// # Errors
-    /// Names the field, with what is wrong.
+    /// Expands environment values, the host name and mounts. The error names the field.
     pub fn fill(&self, spec: &mut ContainerSpec) -> Result<(), Fault> {
         let wrong = |field: &'static str, what: &'static str| {
             move |error: String| Fault::invalid(field, format!("expanding {what} failed: {error}"))
@@ -160,7 +152,7 @@ impl Scope {
 }
 
 thread_local! {
-    /// The functions of a template are told nothing but their arguments.
+    /// Template functions receive nothing but their arguments, so they read their data from here.
     static QUOTES: RefCell<Quotes> = RefCell::default();
 }
 
@@ -189,13 +181,13 @@ fn env(args: &[Value]) -> Result<Value, FuncError> {
     quoted("env", args, |quotes| &quotes.env)
 }
 
-/// Go's labels are texts, and one that is not there is an empty one.
+/// As in Go, a missing label is the empty string.
 fn index(args: &[Value]) -> Result<Value, FuncError> {
     let found = gtmpl_ng::funcs::index(args)?;
     Ok(if matches!(found, Value::NoValue) { "".into() } else { found })
 }
 
-/// The separator comes first, as in docker's templates.
+/// The separator comes first, as in Docker's templates.
 fn join(args: &[Value]) -> Result<Value, FuncError> {
     let texts: Vec<String> = args.iter().map(ToString::to_string).collect();
     match texts.split_first() {

@@ -1,15 +1,12 @@
-//! What messages of other nodes are read as, for tests that feed them anything.
-//!
-//! Owns: the ways in. Does not know: how inputs are made.
-//! Invariant: whatever the bytes are, nothing or a value comes back, and a value that is written
-//! again is read as the same.
+//! Fuzzing entry points for messages from other nodes. Any input must produce nothing or a value,
+//! and a value must round-trip.
 
 use prost::Message as _;
 use types::NetworkCheck;
 
 use crate::v1;
 
-/// Bytes as what a node found of a network.
+/// Decodes arbitrary bytes as a network check result.
 #[must_use]
 pub fn network_check(bytes: &[u8]) -> Option<NetworkCheck> {
     let check = NetworkCheck::try_from(v1::NetworkCheck::decode(bytes).ok()?).ok()?;
@@ -19,7 +16,7 @@ pub fn network_check(bytes: &[u8]) -> Option<NetworkCheck> {
     Some(check)
 }
 
-/// The bytes of one.
+/// Encodes a result as a seed for the fuzzer.
 #[must_use]
 pub fn network_check_seed(check: &NetworkCheck) -> Vec<u8> {
     v1::NetworkCheck::from(check).encode_to_vec()

@@ -1,8 +1,6 @@
-//! Protobuf at the border: generated code and conversions.
+//! The protobuf messages generated from `proto/`, and their conversions to and from the core types.
 //!
-//! Owns: the generated messages of `proto/`, and their conversions from and to the core types.
-//! Does not know: how anything is decided, or how bytes are carried.
-//! Invariant: what cannot be converted is refused with the path of the field.
+//! A message that can't be converted is rejected with the path of the field.
 
 /// Code that `cargo xtask codegen` generates from `proto/`, in the modules that its paths expect.
 #[allow(clippy::all, clippy::pedantic, unreachable_pub, missing_docs, rust_2018_idioms)]
@@ -52,12 +50,12 @@ impl std::fmt::Debug for v1::PullImageRequest {
     }
 }
 
-/// Version of the protocol between nodes that this build speaks; older ones down to it.
+/// The version of the node protocol that this build speaks.
 pub const PROTOCOL: u32 = 1;
-/// The kind of a login among the data files that a node is sent; the others are those of
-/// [`types::DataKind`].
+/// The kind number of registry credentials among the secrets and configs that a node is sent. The
+/// others are those of [`types::DataKind`].
 pub const LOGIN: u32 = 3;
-/// Bytes of one message between nodes at most; larger sets are sent in several.
+/// The largest message between nodes. Larger sets are split across several.
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Bytes that a service's spec takes in a message.
@@ -66,7 +64,7 @@ pub fn service_spec_bytes(spec: &types::ServiceSpec) -> usize {
     prost::Message::encoded_len(&v1::ServiceSpec::from(spec))
 }
 
-/// The bytes of an identity, as messages carry it.
+/// Encodes an ID for a message.
 #[must_use]
 pub fn bytes_of(id: base::Id) -> bytes::Bytes {
     bytes::Bytes::copy_from_slice(&id.to_bytes())

@@ -1,9 +1,7 @@
-//! What stands in the managers' log and snapshots.
+//! Encodes the proposals and snapshots in the managers' Raft log.
 //!
-//! Owns: proposals and snapshots as bytes, and the refusal of what this version does not know.
-//! Does not know: files, encryption, Raft.
-//! Invariant: what is decoded, encoded again, is as long as it was: a field that this version does
-//! not know is met with an error, never skipped.
+//! An unknown field is an error, never skipped, so an older manager can't silently diverge. This is
+//! detected by re-encoding: the result must be as long as the input.
 
 mod network;
 mod snapshot;
@@ -26,11 +24,11 @@ use crate::{bytes_of, id as identity};
 
 pub use snapshot::{RECORD_BYTES_MAX, decode_snapshot, encode_snapshot};
 
-/// Format of proposals. Those of a higher level have it as well: the entry that raised the level is
-/// before them, and stops whoever does not know it.
+/// The format of proposals. It is the same at higher format levels, because the entry that raises
+/// the level comes first and stops any manager that doesn't support it.
 pub const FORMAT: u32 = 1;
 
-/// Reason why this version cannot read stored data.
+/// Why this version can't read stored data.
 #[derive(Debug, thiserror::Error)]
 pub enum StoredError {
     /// Damaged, or not ours.
@@ -65,12 +63,12 @@ fn stored_fault(problem: &str) -> Fault {
     Fault::new(ErrorCode::Internal, problem)
 }
 
-/// A part that must be there.
+/// Converts a field that must be present.
 fn needed<F, T: TryFrom<F, Error = Fault>>(form: Option<F>, field: &str) -> Result<T, Fault> {
     form.ok_or_else(|| Fault::invalid(field, "is missing"))?.try_into()
 }
 
-/// The same, of a part that converts without a check.
+/// Like [`needed`], for a conversion that can't fail.
 fn needed_plain<F, T: From<F>>(form: Option<F>, field: &str) -> Result<T, Fault> {
     form.map(T::from).ok_or_else(|| Fault::invalid(field, "is missing"))
 }
@@ -136,7 +134,7 @@ fn unpack<T>(packed: &[u8], one: fn(&[u8]) -> Option<T>) -> Result<Vec<T>, Fault
     chunks.map(|id| one(id).ok_or(stored_fault("holds a bad id"))).collect()
 }
 
-/// `None`: the proposal itself says it.
+/// Returns `None` for a change that the proposal itself encodes.
 fn change_to_wire(change: &Change) -> Option<form::Change> {
     let form = match change {
         Change::RaiseFormatLevel(_) => return None,

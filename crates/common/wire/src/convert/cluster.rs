@@ -1,8 +1,4 @@
-//! Settings of the cluster.
-//!
-//! Owns: the conversions of `ClusterSpec` and of the stored record.
-//! Does not know: who may see the record's secrets.
-//! Invariant: a record that goes out and comes back is the same.
+//! Conversions of the cluster's spec and record.
 
 use base::Millis;
 use types::{Cluster, ClusterSpec, Fault, PortProtocol, Succession};

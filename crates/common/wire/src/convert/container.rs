@@ -1,8 +1,4 @@
-//! The specs of containers.
-//!
-//! Owns: the conversions of everything below `ContainerSpec`.
-//! Does not know: which of it this version acts on.
-//! Invariant: a spec that goes out and comes back is the same spec.
+//! Conversions of `ContainerSpec` and everything in it.
 
 use base::{Millis, Nanos};
 use types::{

@@ -1,7 +1,4 @@
-//! Secrets and configs.
-//!
-//! Owns: the conversions of both. Does not know: who may have them.
-//! Invariant: an object that goes out and comes back is the same object.
+//! Conversions of secrets and configs.
 
 use types::{DataContent, DataFile, DataKind, DataSpec, Fault};
 

@@ -1,8 +1,5 @@
-//! A node's end of encrypted networks.
-//!
-//! Owns: the conversions of keys, ports and backends.
-//! Does not know: what a key is good for.
-//! Invariant: a key that is none is refused, and so are more of them than a node may have.
+//! Conversions of WireGuard keys, ports and backends. Malformed keys are rejected, and so are too
+//! many.
 
 use std::collections::BTreeMap;
 
@@ -91,17 +88,13 @@ fn keys_in(keys: &BTreeMap<u32, Bytes>) -> Result<NetworkKeys, Fault> {
     keys.iter().map(one).collect()
 }
 
-/// # Errors
-/// Names `field` when it is none.
+/// Decodes a WireGuard backend. The error names `field`.
 pub(super) fn backend(number: u32, field: &str) -> Result<EncryptionBackend, Fault> {
     let number = i32::try_from(number).unwrap_or(i32::MAX);
     EncryptionBackend::from_number(number).ok_or_else(|| unknown(field, number))
 }
 
-/// Two ports, neither of them 0.
-///
-/// # Errors
-/// Names `field` when they are none.
+/// Decodes two non-zero ports. The error names `field`.
 pub(super) fn ports(ports: &[u32], field: &str) -> Result<[u16; 2], Fault> {
     let bad = || malformed(field, "two ports are expected, 1 to 65535");
     let [a, b] = *ports else { return Err(bad()) };

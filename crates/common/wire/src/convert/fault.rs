@@ -1,8 +1,5 @@
-//! The one error type, in the metadata of a gRPC status.
-//!
-//! Owns: the table from error codes to gRPC codes, and the metadata key.
-//! Does not know: exit codes and HTTP.
-//! Invariant: a fault that was sent arrives with its code, field, message and hint.
+//! Carries a `Fault` in the metadata of a gRPC status, so that it arrives with its code, field,
+//! message and hint.
 
 use prost::Message;
 use tonic::metadata::MetadataValue;

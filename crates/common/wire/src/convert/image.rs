@@ -1,6 +1,4 @@
-//! Records of shared images.
-//!
-//! Owns: their conversions. Invariant: what goes out and comes back is the same.
+//! Conversions of shared image records.
 
 use types::{Fault, ImageOrigin, NodeRole, SharedImage};
 

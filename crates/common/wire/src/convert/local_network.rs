@@ -1,7 +1,4 @@
-//! Networks that a node has for itself.
-//!
-//! Owns: their conversions. Does not know: what becomes of them.
-//! Invariant: what goes out and comes back is the same.
+//! Conversions of local networks.
 
 use base::Timestamp;
 use types::{Fault, LocalNetwork};

@@ -1,11 +1,8 @@
-//! Between the messages and the core types.
+//! Converts between protobuf messages and the core types. Every conversion round-trips.
 //!
-//! Owns: every conversion, in both directions.
-//! Does not know: whether a value makes sense; the types check themselves.
-//! Invariant: an enum value that this version does not know is refused, never replaced by a
-//! default.
+//! An unknown enum value is an error, never a default. Validation beyond that is left to `types`.
 
-/// Both directions of a message whose fields have the same names and types.
+/// Implements both conversions for a message whose fields have the same names and types.
 macro_rules! same {
     ($type:ident: $($field:ident),+ $(,)?) => {
         impl From<&$type> for crate::v1::$type {
@@ -53,20 +50,17 @@ use types::{Claims, ErrorCode, Fault, Meta};
 
 use crate::v1;
 
-/// A message that cannot be what it should be: the sender is newer or broken.
+/// The error for an invalid message, whose sender is newer or broken.
 fn malformed(field: &str, message: impl Into<String>) -> Fault {
     Fault { field: field.into(), ..Fault::new(ErrorCode::Invalid, message) }
 }
 
-/// The sixteen bytes of an identity.
-///
-/// # Errors
-/// Names `field` when they are none.
+/// Decodes a 16-byte ID. The error names `field`.
 pub fn id<T: From<Id>>(bytes: &[u8], field: &str) -> Result<T, Fault> {
     Id::from_bytes(bytes).map(T::from).ok_or_else(|| malformed(field, "is not an identity"))
 }
 
-/// An identity that may be absent: no bytes.
+/// Decodes an ID, where empty bytes mean none.
 ///
 /// # Errors
 /// Names `field` when there are bytes that are no identity.
@@ -74,7 +68,7 @@ pub fn optional_id<T: From<Id>>(bytes: &[u8], field: &str) -> Result<Option<T>, 
     if bytes.is_empty() { Ok(None) } else { id(bytes, field).map(Some) }
 }
 
-/// A list of identities.
+/// Decodes a list of IDs.
 ///
 /// # Errors
 /// Names `field` when one of them is none.
@@ -82,7 +76,7 @@ pub fn ids<T: From<Id>>(list: &[bytes::Bytes], field: &str) -> Result<Vec<T>, Fa
     list.iter().map(|bytes| id(bytes, field)).collect()
 }
 
-/// A message that must be there.
+/// Unwraps a message field that must be present.
 fn required<T>(message: Option<T>, field: &str) -> Result<T, Fault> {
     message.ok_or_else(|| malformed(field, "is missing"))
 }
@@ -91,7 +85,7 @@ fn all<A, B: TryFrom<A, Error = Fault>>(list: Vec<A>) -> Result<Vec<B>, Fault> {
     list.into_iter().map(B::try_from).collect()
 }
 
-/// The bytes of an address; none for none.
+/// Decodes the bytes of an address, where empty bytes mean none.
 fn octets<const N: usize>(bytes: &[u8], field: &str) -> Result<Option<[u8; N]>, Fault> {
     if bytes.is_empty() {
         return Ok(None);

@@ -1,8 +1,4 @@
-//! Networks, and what tasks and services ask and are given of them.
-//!
-//! Owns: their conversions, and the words of their enums.
-//! Does not know: what is free, or who gives it out.
-//! Invariant: what goes out and comes back is the same; a word that is not known is refused.
+//! Conversions of networks, and of the attachments, addresses and ports of services and tasks.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
@@ -18,12 +14,12 @@ use types::{
 use super::{all, id, malformed, octets, required};
 use crate::v1;
 
-/// A text that must be what its field says.
+/// Parses a string field. The error says that it should be `what`.
 fn parse<T: FromStr>(text: &str, field: &str, what: &str) -> Result<T, Fault> {
     text.parse().map_err(|_| malformed(field, format!("`{text}` is not {what}")))
 }
 
-/// The same, where an empty text is nothing.
+/// Like [`parse`], where an empty string means none.
 fn parse_some<T: FromStr>(text: &str, field: &str, what: &str) -> Result<Option<T>, Fault> {
     if text.is_empty() { Ok(None) } else { parse(text, field, what).map(Some) }
 }
@@ -409,8 +405,8 @@ impl From<&DataPath> for v1::DataPath {
 }
 
 impl From<v1::DataPath> for DataPath {
-    /// A route that makes no sense is nothing that a subnet could collide with, and who has keys
-    /// that are none takes no part in encrypted networks.
+    /// Invalid routes are skipped, since no subnet can collide with them. A node with invalid keys
+    /// takes no part in encrypted networks.
     fn from(path: v1::DataPath) -> Self {
         Self {
             address: path.address.parse().ok(),

@@ -1,9 +1,4 @@
-//! What a node is told of its networks.
-//!
-//! Owns: the conversions of the network map's parts.
-//! Does not know: how an update is cut into messages.
-//! Invariant: a part that goes out and comes back is the same; one that makes no sense is refused
-//! with the field.
+//! Conversions of the network map's parts.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -1,8 +1,4 @@
-//! Nodes: spec, description, status.
-//!
-//! Owns: their conversions.
-//! Does not know: which of them leads or answers.
-//! Invariant: a node that goes out and comes back is the same.
+//! Conversions of a node's spec, description and status.
 
 use base::Timestamp;
 use types::{

@@ -1,8 +1,7 @@
-//! What nodes say of the paths between them.
+//! Conversions of network check results and bad paths.
 //!
-//! Owns: the conversions of a check and of bad paths. Does not know: what is made of them.
-//! Invariant: what goes out and comes back is the same; lists that a node sends are bounded here,
-//! and its texts hold nothing that a terminal acts on.
+//! These come from nodes, so lists are truncated and text is stripped of terminal control
+//! characters.
 
 use base::Millis;
 use types::limits::{
@@ -38,7 +37,7 @@ impl TryFrom<v1::BadPath> for BadPath {
     }
 }
 
-/// The bad paths of a heartbeat, without those that make no sense.
+/// Decodes the bad paths of a heartbeat, skipping invalid ones.
 #[must_use]
 pub fn bad_paths(told: Vec<v1::BadPath>) -> Vec<BadPath> {
     let told = told.into_iter().take(BAD_PATHS_MAX);
@@ -107,13 +106,13 @@ impl TryFrom<v1::TunnelCheck> for TunnelCheck {
     }
 }
 
-/// The name of a cause is a word, as `wrong-key`.
+/// A drop cause is a single token, such as `wrong-key`.
 fn is_cause(text: &str) -> bool {
     let of_word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     (1..=TUNNEL_DROP_BYTES_MAX).contains(&text.len()) && text.bytes().all(of_word)
 }
 
-/// Of bounded length and on one line.
+/// Truncates text and makes it a single line.
 fn short(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(STATUS_TEXT_BYTES_MAX));
     match text.contains(char::is_control) {

@@ -1,8 +1,4 @@
-//! Services as they are stored.
-//!
-//! Owns: the conversions of `Service`, its update status and its reasons.
-//! Does not know: how many of its tasks run.
-//! Invariant: a service that goes out and comes back is the same.
+//! Conversions of a stored service, with its update status and reasons.
 
 use std::sync::Arc;
 

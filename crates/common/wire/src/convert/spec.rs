@@ -1,8 +1,4 @@
-//! Service specs, whole and in parts.
-//!
-//! Owns: the conversions of everything below `ServiceSpec`.
-//! Does not know: which of it this version acts on.
-//! Invariant: a spec that goes out and comes back is the same spec.
+//! Conversions of `ServiceSpec` and everything in it.
 
 use base::Nanos;
 use types::{

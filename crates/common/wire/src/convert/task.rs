@@ -1,8 +1,4 @@
-//! Tasks and their status.
-//!
-//! Owns: their conversions.
-//! Does not know: specs; a task names the revision that it runs.
-//! Invariant: a state that this version does not know is refused.
+//! Conversions of tasks and their status.
 
 use std::sync::Arc;
 

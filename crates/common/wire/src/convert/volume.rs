@@ -1,6 +1,4 @@
-//! Records and reports of volumes.
-//!
-//! Owns: their conversions. Invariant: what goes out and comes back is the same.
+//! Conversions of volume records and reports.
 
 use base::{Millis, Timestamp};
 use bytes::Bytes;

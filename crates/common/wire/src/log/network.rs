@@ -1,7 +1,4 @@
-//! Changes of networks, and of what is given out on them, as they are stored.
-//!
-//! Owns: their conversions. Does not know: the other changes.
-//! Invariant: what goes out and comes back is the same.
+//! The stored form of changes to networks and their allocations.
 
 use std::sync::Arc;
 

@@ -1,7 +1,5 @@
-//! Snapshots of the state: a row of records, each with its length before it.
-//!
-//! Owns: their order, and how one is told from one that was cut off.
-//! Does not know: changes.
+//! The stored form of a snapshot: a sequence of length-prefixed records, encoded so that truncation
+//! is detected.
 
 use std::sync::Arc;
 
@@ -37,7 +35,8 @@ pub fn encode_snapshot<E>(
         sink(&buffer).map(|()| count)
     };
     let (index, time) = (view.index(), view.time().0);
-    // The entry that raised the level may be gone: then this is what stops an older manager.
+    // The entry that raised the level may have been compacted, so the snapshot itself must stop an
+    // older manager.
     let format = view.cluster().map_or(FORMAT, |cluster| cluster.format_level.max(FORMAT));
     let mut records = put(Record::Head(form::SnapshotHead { format, index, time }))?;
     if let Some(cluster) = view.cluster() {

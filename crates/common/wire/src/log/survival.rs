@@ -1,6 +1,4 @@
-//! Changes about tasks and data that outlive a host, as they are stored.
-//!
-//! Owns: their conversions. Invariant: what goes out and comes back is the same.
+//! The stored form of the changes that help a cluster recover from lost hosts.
 
 use std::sync::Arc;
 

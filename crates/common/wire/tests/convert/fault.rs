@@ -1,4 +1,4 @@
-//! Errors as statuses of gRPC.
+//! Faults as gRPC statuses.
 
 use tonic::Status;
 use types::{ErrorCode, Fault};

@@ -1,4 +1,4 @@
-//! Networks of one node's own.
+//! Local networks.
 
 use base::Timestamp;
 use types::LocalNetwork;

@@ -133,7 +133,7 @@ fn data_changes() -> Vec<Change> {
     ]
 }
 
-/// One of each kind, about what is in `view`.
+/// One change of each kind, for the objects in `view`.
 pub(super) fn every_change(view: &Snapshot) -> Proposal {
     let node = view.node(node_id("a")).unwrap();
     let service = view.service(service_id("web")).unwrap();

@@ -1,6 +1,6 @@
-//! What is said and what is stored comes back as it was.
+//! Round-trip tests for messages and stored records.
 //!
-//! Not beside the code: all messages would be compiled once more for it.
+//! They are not unit tests, because that would compile all the generated code again.
 
 #![allow(clippy::unwrap_used)] // A test: see the lints of the workspace.
 

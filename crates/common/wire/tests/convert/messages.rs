@@ -1,4 +1,4 @@
-//! What messages show when they are printed.
+//! The `Debug` output of messages.
 
 use wire::v1;
 

@@ -1,4 +1,4 @@
-//! The network map that nodes are told.
+//! The network map.
 
 use base::Id;
 use bytes::Bytes;

@@ -1,4 +1,4 @@
-//! Checks of the ways between nodes.
+//! Network check results.
 
 use base::Millis;
 use types::limits::{

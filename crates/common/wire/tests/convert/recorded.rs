@@ -1,9 +1,7 @@
-//! What managers stored at each level of the format is kept in the repository, and read here.
+//! Reads the proposals and snapshots that were recorded for each format level.
 //!
-//! Owns: a proposal with each change, and a snapshot with each kind of object, for every level.
-//! Invariant: the files of a released level never change. Those of the level that is open are
-//! written anew when something is added to it, with
-//! `SHOAL_RECORD_DIR=… cargo xtask test -p wire -- recorded`.
+//! The files of a released level never change. When something is added to the unreleased level,
+//! record it again with `SHOAL_RECORD_DIR=… cargo xtask test -p wire -- recorded`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,7 +26,7 @@ fn service() -> ServiceId {
     ServiceId(Id::from_u128(0x5e).unwrap())
 }
 
-/// A service that uses all that a spec has room for.
+/// A service that uses every field of a spec.
 fn service_spec() -> types::ServiceSpec {
     let mut spec = spec::full();
     spec.name = "shop".into();
