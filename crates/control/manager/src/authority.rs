@@ -1,19 +1,18 @@
-//! The cluster's certificate authority, and the one that takes over from it.
+//! Selects the CA that signs certificates, and starts CA rotations.
 //!
-//! Owns: which key signs now, what nodes are given with a certificate, and making a successor.
-//! Does not know: when all nodes have followed; the core decides that.
-//! Invariant: whoever trusts one of the two authorities believes every certificate that is signed
-//! while both count.
+//! During a rotation, certificates carry a cross-signed link, so nodes that trust either CA accept
+//! them.
 
 use base::Timestamp;
 use pki::{CaError, JoinToken, RootCa, trust_of};
 use state::{Change, Snapshot};
 use types::{Cluster, ErrorCode, Fault, NodeState, Succession};
 
-/// Root CA that signs certificates, with the link and the trusted roots that go out with each one.
+/// The signing CA, with the cross-signed certificate and trusted roots that go out with each
+/// certificate.
 pub(crate) struct Authority {
     pub root: RootCa,
-    /// Behind the certificate: what links it to the authority that some nodes still know.
+    /// Appended to the certificate, to link it to the CA that some nodes still trust.
     pub link: String,
     /// All that a node should trust.
     pub roots: String,
@@ -31,7 +30,7 @@ impl Authority {
     }
 }
 
-/// Lets another authority take over.
+/// Returns the change that starts a CA rotation.
 pub(crate) fn succeed(view: &Snapshot, cluster: &Cluster, now: Timestamp) -> Result<Change, Fault> {
     let is_older = |node: &&std::sync::Arc<types::Node>| {
         node.status.state == NodeState::Ready && node.description.trust.is_empty()

@@ -1,9 +1,7 @@
-//! Who may call: what the caller's certificate says, and what the store says of its node.
+//! Authorizes calls on the managers' port, from the caller's certificate and its node record.
 //!
-//! Owns: the check that every service of the managers' port makes before it does anything.
-//! Does not know: what a call does.
-//! Invariant: a certificate outlives the role it was issued for, so a manager's certificate counts
-//! only while the store has its node as a manager.
+//! A certificate outlives the role it was issued for, so a manager's certificate only counts while
+//! the store lists its node as a manager.
 
 use base::Timestamp;
 use interfaces::store::Store;
@@ -13,9 +11,9 @@ use tonic::{Request, Status};
 use types::{ErrorCode, Fault, NodeId, NodeRole};
 use wire::status_of;
 
-/// The caller's node: its certificate has one of `roles`, and it was not removed. A manager that
-/// leads also wants the store to agree; another may not have heard of a new manager yet, and
-/// answers such calls with nothing but the leader's address.
+/// Returns the caller's node if its certificate has one of `roles` and it has not been removed. The
+/// leader also requires the store to agree. A follower may not know of a new manager yet, and only
+/// responds with the leader's address.
 pub(crate) fn check_caller<S: Store, T>(
     store: &S,
     request: &Request<T>,
@@ -31,8 +29,8 @@ pub(crate) fn check_caller<S: Store, T>(
     Ok(node)
 }
 
-/// The same for calls that read or change the cluster, which a manager that does not lead may
-/// answer from its own copy: the store must agree wherever the call arrives.
+/// For calls that read or change the cluster. A follower may answer those from its own copy, so the
+/// store must always agree.
 pub(crate) fn check_manager<S: Store, T>(
     store: &S,
     request: &Request<T>,
@@ -62,7 +60,7 @@ fn check_manages(view: &Snapshot, node: NodeId) -> Result<(), Status> {
     }
 }
 
-/// A node's certificate outlives its removal; its calls are refused with these words.
+/// The error for calls from a removed node, whose certificate is still valid.
 pub(crate) fn removed(node: NodeId) -> Fault {
     let message = format!("Permission denied: node {node} was removed from swarm");
     Fault::new(ErrorCode::PermissionDenied, message)

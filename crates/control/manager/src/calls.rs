@@ -1,9 +1,7 @@
-//! Connections that nodes open because a manager asked them to.
+//! Matches the connections that nodes open on request with the callers that are waiting for them.
 //!
-//! Owns: which call waits for which node, and for how long.
-//! Does not know: what is asked on such a connection.
-//! Invariant: a connection is taken only from the node that was called, and only once; a caller
-//! that goes away takes its place along.
+//! A connection is accepted only from the expected node, and only once. A caller that gives up
+//! frees its slot.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,7 +21,7 @@ use types::NodeId;
 use crate::options::{CALL_LIMIT, CALLS_MAX, CALLS_PER_NODE_MAX};
 
 /// ALPN protocol name of connections that nodes open for a call: a node sends the number of the
-/// call first, then it answers requests of docker's API.
+/// call first, then it answers requests of Docker's API.
 pub const PROTOCOL: &[u8] = b"shoal-call";
 
 /// Calls that wait for their nodes.
@@ -32,7 +30,7 @@ pub struct Calls(Arc<Mutex<Waiting>>);
 
 type Waiting = BTreeMap<Id, (NodeId, oneshot::Sender<TlsConn>)>;
 
-/// One call. Its number is taken back when this is dropped.
+/// One pending call, which is unregistered when this is dropped.
 #[derive(Debug)]
 pub(crate) struct PendingCall {
     calls: Calls,
@@ -45,10 +43,7 @@ impl Calls {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes room for a connection of a node.
-    ///
-    /// # Errors
-    /// In words, when there are too many already.
+    /// Registers a call to a node. Fails with a message if too many are pending.
     pub(crate) fn expect(&self, id: Id, node: NodeId) -> Result<PendingCall, &'static str> {
         let mut waiting = self.lock();
         if waiting.len() >= CALLS_MAX {
@@ -75,7 +70,7 @@ impl Calls {
         let peer = connection.connect_info().identity.map(|identity| NodeId(identity.node));
         let waits = Id::from_bytes(&id).zip(peer).and_then(|(id, node)| self.take(id, node));
         let waits = waits.ok_or_else(|| io::Error::other("nobody waits for it"))?;
-        // Whoever called may have gone away just now.
+        // The caller may have just given up.
         let _ = waits.send(connection);
         Ok(())
     }
@@ -94,7 +89,7 @@ impl Drop for PendingCall {
     }
 }
 
-/// Gives the connections of nodes to those who called them, until the stream ends.
+/// Hands incoming node connections to their callers, until the stream ends.
 pub async fn take_answers(incoming: impl Stream<Item = io::Result<TlsConn>>, calls: Calls) {
     let mut incoming: Pin<&mut _> = std::pin::pin!(incoming);
     let mut arriving = JoinSet::new();

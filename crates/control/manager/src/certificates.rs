@@ -1,9 +1,8 @@
-//! Certificates for nodes, and joining the managers.
+//! The `Bootstrap`, `Certificates` and `Membership` gRPC services, which issue node certificates
+//! and let managers join.
 //!
-//! Owns: the services `Bootstrap`, `Certificates` and `Membership`.
-//! Does not know: keys of nodes; it signs requests. The CA's key is read from the store and is
-//! never kept.
-//! Invariant: a certificate's role is the one that the store gives the node, whatever is asked.
+//! A certificate's role is always the one in the store, whatever the node asks for. The CA key is
+//! read from the store for each signature.
 
 use std::str::FromStr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -112,10 +111,10 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         Ok(issued)
     }
 
-    /// Lets a node in as a worker that joined after the file of a restore was written.
+    /// Readmits, as a worker, a node that joined after the restored backup was written.
     pub(crate) async fn readmit(&self, identity: &pki::Identity) -> Result<(), Fault> {
         let (view, id) = (self.store.snapshot(), NodeId(identity.node));
-        // The file cannot tell such a node from one that joined and was removed again.
+        // The backup can't distinguish such a node from one that joined and was then removed.
         let is_recent =
             view.restoration().is_some_and(|restored| restored.is_recent(self.clock.now()));
         if !is_recent || view.node(id).is_some() || self.check_leads().is_err() {
@@ -130,7 +129,7 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
         Ok(self.clock.now() + settings_of(&view)?.spec.certificate_expiry)
     }
 
-    /// Which role a token gives; the comparison takes the same time wherever it fails.
+    /// Returns the role that a token grants, comparing in constant time.
     fn role_of(&self, token: &JoinToken) -> Result<NodeRole, Fault> {
         let view = self.store.snapshot();
         let cluster = settings_of(&view)?;
@@ -181,7 +180,7 @@ impl<S: Store, C: Clock> CertificateApi<S, C> {
             let message = "this node is not to be a manager: promote it first";
             return Err(Fault::new(ErrorCode::FailedPrecondition, message));
         }
-        // 63 random bits: never used twice, and told from a node's id.
+        // 63 random bits, so that it is never reused and differs from the node ID.
         let raft_id = (self.mint().as_u128() as u64 >> 1).max(1);
         let manager = Some(ManagerStatus { raft_id, address });
         self.write(Author::Cluster, Change::SetNodeManager { id: node, manager }).await?;
@@ -232,11 +231,9 @@ fn sign(
     })
 }
 
-/// Signs for the manager whose copy of the state `view` is, with the role that it has there. It is
-/// for one that was off, or slept, until its certificate had ended.
-///
-/// # Errors
-/// When the copy has neither the cluster nor this node.
+/// Lets a manager sign its own certificate from its copy of the state, with the role it has there.
+/// This is for a manager that was off or suspended until its certificate expired. Fails if the copy
+/// lacks the cluster or this node.
 pub fn sign_for_itself(
     view: &Snapshot,
     node: NodeId,

@@ -1,8 +1,6 @@
-//! Connecting running tasks and standalone containers to networks, as their nodes ask.
+//! Connects running tasks and standalone containers to cluster networks, at their node's request.
 //!
-//! Owns: whose tasks a node may ask for, the tries when somebody else was quicker, and the answers.
-//! Does not know: what a node does with it; which addresses are free.
-//! Invariant: a node changes nothing but its own tasks and guests.
+//! A node may only change its own tasks and external endpoints.
 
 use std::net::IpAddr;
 
@@ -18,10 +16,10 @@ use wire::v1;
 use crate::api::find;
 use crate::leader::{fault_of_proposal, not_leader};
 
-/// Another took the same address meanwhile, or the network became larger first.
+/// Retries are needed if another request takes the same address, or the network has to grow first.
 const TRIES_MAX: u32 = 8;
 
-/// The part of the dispatcher's service that is about connections.
+/// The part of the dispatcher service that handles these requests.
 pub(crate) struct Connections<'a, S, C> {
     pub(crate) store: &'a S,
     pub(crate) clock: &'a C,
@@ -30,7 +28,7 @@ pub(crate) struct Connections<'a, S, C> {
 }
 
 impl<S: Store, C: Clock> Connections<'_, S, C> {
-    /// A network by what a user types on the node.
+    /// Resolves a network reference that a user typed on the node.
     pub(crate) async fn find(
         &self,
         request: &v1::FindNetworkRequest,
@@ -60,7 +58,7 @@ impl<S: Store, C: Clock> Connections<'_, S, C> {
                         return Ok(answer);
                     }
                 }
-                // Who asked for this very address is told that it is taken, by the next try.
+                // If this exact address was requested, the next attempt reports that it is taken.
                 Err(Refusal::Taken { .. }) => {}
                 Err(refusal) => return Err(refusal.to_fault()),
             }
@@ -68,7 +66,7 @@ impl<S: Store, C: Clock> Connections<'_, S, C> {
         Err(outrun())
     }
 
-    /// Puts a standalone container on exactly these networks. Asking again writes nothing.
+    /// Puts a standalone container on exactly these networks. Idempotent.
     pub(crate) async fn set_guest(&self, request: v1::Guest) -> Result<v1::Guest, Fault> {
         self.check_leads()?;
         let wanted = Guest { node: self.node, ..request.try_into()? };
@@ -155,7 +153,7 @@ impl ConnectRequest {
         let task = TaskId(identity(&request.task, "task")?);
         let addresses = match request.wanted {
             Some(wanted) => {
-                // Which network it is, the text says.
+                // The name identifies the network, so the ID is a placeholder.
                 let network = wire::bytes_of(NetworkId::MIN.0);
                 let wanted: Attachment = v1::Attachment { network, ..wanted }.try_into()?;
                 wanted.addresses().collect()
@@ -170,7 +168,7 @@ impl ConnectRequest {
 fn own_task(view: &Snapshot, node: NodeId, task: TaskId) -> Result<&Task, Fault> {
     match view.task(task) {
         Some(found) if found.node == Some(node) => Ok(found),
-        // Others' tasks are none of its business, not even whether they exist.
+        // A node may not even learn whether another node's task exists.
         Some(_) | None => {
             let message = format!("Permission denied: task {task} is not one of node {node}");
             Err(Fault::new(ErrorCode::PermissionDenied, message))
@@ -178,7 +176,8 @@ fn own_task(view: &Snapshot, node: NodeId, task: TaskId) -> Result<&Task, Fault>
     }
 }
 
-/// The next change, and the answer that it makes true; `None`: ask again after it.
+/// Returns the next change and the response once it is applied. `None` means plan again after the
+/// change.
 fn plan(
     view: &Snapshot,
     now: base::Timestamp,

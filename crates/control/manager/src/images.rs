@@ -1,7 +1,6 @@
-//! Reports of nodes about images, and the turns of those that fetch one.
+//! Stores the image names that nodes report, and queues nodes that want to fetch an image.
 //!
-//! Owns: storing names, and the wait for a free sender. Does not know: how a sender is chosen.
-//! Invariant: a transfer counts for as long as its [`Transfer`] lives.
+//! A transfer counts against its sender for as long as its [`Transfer`] exists.
 
 use std::time::Duration;
 
@@ -20,10 +19,10 @@ use crate::authorize::removed;
 use crate::fault_of_proposal;
 use crate::peers::{Exchange, refusal};
 
-/// After this a node that waits for a sender is told to ask again.
+/// After this long, a node that waits for a sender is told to retry.
 const TURN_WAIT: Duration = Duration::from_secs(5);
 
-/// One image on its way.
+/// An image transfer in progress.
 pub(crate) struct Transfer {
     transfers: watch::Sender<Transfers>,
     image: String,
@@ -40,8 +39,8 @@ impl Drop for Transfer {
 impl Exchange {
     pub(crate) async fn take_report(&self, node: NodeId, report: ImageReport) -> Result<(), Fault> {
         let store = &self.api.store;
-        // Otherwise two workers could both find a name free, or two keepers both prune. The many
-        // reports of a rollout store nothing, and must not hold up the others.
+        // Otherwise two workers could both find a name free, or two image replicas could both
+        // prune. The many reports of a rollout store nothing, and must not block the others.
         let _turn = match report.report {
             Some(Report::Fetched(_)) => None,
             _ => Some(self.reporting.lock().await),

@@ -1,8 +1,6 @@
-//! The way to the managers' leader.
+//! Finds the leader and forwards requests to it.
 //!
-//! Owns: finding it, connections to it, and the words for "not the leader".
-//! Does not know: what is asked of it.
-//! Invariant: a caller that asked the wrong manager is told the right one, or that there is none.
+//! A caller that reaches a follower is told the leader's address, or that there is none.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,21 +16,21 @@ use types::{ErrorCode, Fault};
 use wire::v1;
 use wire::v1::control_client::ControlClient;
 
-/// What managers speak to each other on their port for docker's API, as TLS names it (ALPN).
+/// The ALPN protocol for Docker API requests between managers.
 pub const PROTOCOL: &[u8] = b"shoal-engine";
-/// Leaders that a question is asked of while they are replaced; then this manager answers itself.
+/// How many successive leaders a read is forwarded to, before this manager answers it itself.
 pub const LEADERS_ASKED_MAX: usize = 2;
 /// Connections to the leader that are kept for the next request.
 const IDLE_MAX: usize = 16;
 
-/// Swarm's words for a cluster without a leader.
+/// Swarm's message for a cluster without a leader.
 const NO_LEADER: &str = "The swarm does not have a leader. It's possible that too few managers are \
                          online. Make sure more than half of the managers are online.";
 
-/// Several times what an election takes among managers that are there.
+/// Several times the length of an election among reachable managers.
 const ELECTION_MAX: Duration = Duration::from_secs(4);
 
-/// The fault that sends a caller to the leader: its address stands in the hint.
+/// The fault that redirects a caller to the leader, whose address is in the hint.
 #[must_use]
 pub fn not_leader(leader: Option<&str>) -> Fault {
     match leader {
@@ -50,7 +48,7 @@ pub fn leader_away(address: &str) -> Fault {
     not_leader(None).hint(format!("the last known leader, {address}, is away"))
 }
 
-/// The same for everything that can become of a proposal.
+/// Converts any proposal error into a fault.
 #[must_use]
 pub fn fault_of_proposal(error: &ProposeError) -> Fault {
     let code = match error {
@@ -84,7 +82,7 @@ pub async fn unless_replaced<T>(
     }
 }
 
-/// The leader, as this manager reaches it. Clones share the connections.
+/// The connections from this manager to the leader. Clones share them.
 #[derive(Clone)]
 pub struct Leader {
     store: AnyStore,
@@ -92,28 +90,27 @@ pub struct Leader {
     /// For calls of gRPC, kept while the leader stays the same.
     channel: Arc<Mutex<Option<(String, Channel)>>>,
     lines: Arc<Lines>,
-    /// Nobody came to lead while somebody waited for it: until one does, nobody waits again.
+    /// A wait for a leader has timed out. Until there is one again, requests don't wait.
     given_up: Arc<AtomicBool>,
 }
 
-/// Manager that answers for the cluster.
+/// Where the leader is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Whereabouts {
     Here,
     /// At this address.
     There(String),
-    /// Nobody leads.
     Nowhere,
 }
 
 /// Result of forwarding a request to the leader.
 pub enum Forwarded {
     Answered(Response<Body>),
-    /// Nobody there takes it.
+    /// The leader did not accept the connection.
     Unreachable,
     /// The leader is of a release that does not know this protocol.
     Older(Box<Request<Body>>),
-    /// It was sent, and the connection broke.
+    /// The request was sent, and then the connection broke.
     Lost,
 }
 
@@ -130,9 +127,8 @@ impl Leader {
         self.store.leadership().borrow().leader.clone().map(|(_, address)| address)
     }
 
-    /// Finds out where the leader is. An election is waited for: it takes less than a second, and
-    /// what comes meanwhile would fail, or be answered with what this manager knew when it was
-    /// stopped.
+    /// Finds the leader, waiting for an election in progress. One takes less than a second, and
+    /// requests meanwhile would fail or get stale answers.
     pub async fn whereabouts(&self) -> Whereabouts {
         let own = self.store.raft_id();
         let leads = move |now: &Leadership| {
@@ -154,8 +150,8 @@ impl Leader {
         }
     }
 
-    /// `true` if a question to the cluster is answered by a leader whom a quorum confirms. One that
-    /// is another node then has taken this node for a manager.
+    /// `true` if a leader with a quorum answers a query. If that is another node, it has also
+    /// accepted this node as a manager.
     pub async fn answers(&self) -> bool {
         let address = match self.whereabouts().await {
             Whereabouts::Here => return self.store.read_barrier().await.is_ok(),
@@ -163,16 +159,16 @@ impl Leader {
             Whereabouts::There(address) => address,
         };
         let Ok(channel) = self.channel(&address) else { return false };
-        // Every release answers this call, and says how current the answer is. No node has such an
-        // id, so that it stays short.
+        // Every release answers this call and reports how fresh the result is. No node has this ID,
+        // so the response stays small.
         let none = v1::ListNodesRequest { ids: vec!["-".to_owned()], ..Default::default() };
         let answer = ControlClient::new(channel).list_nodes(none).await;
         let freshness = answer.ok().and_then(|answer| answer.into_inner().freshness);
         freshness.is_some_and(|fresh| fresh.leader_known && fresh.behind_ms == 0)
     }
 
-    /// Ends when another manager leads than does now: what was asked of the one before need not be
-    /// waited for, as its connection may be dead for a while before that shows.
+    /// Returns when another manager takes over. Calls to the old leader can then be abandoned,
+    /// since its connection may take a while to fail.
     pub fn replaced(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut leadership = self.store.leadership();
         let asked = leadership.borrow_and_update().leader.as_ref().map(|(id, _)| *id);
@@ -186,7 +182,7 @@ impl Leader {
         }
     }
 
-    /// Forwards a request of docker's API whole.
+    /// Forwards a Docker API request unchanged.
     pub async fn forward(&self, address: &str, request: Request<Body>) -> Forwarded {
         self.lines.forward(address, request).await
     }
@@ -213,7 +209,7 @@ impl Leader {
     }
 }
 
-/// Connections to the leader.
+/// Idle connections to the leader.
 struct Lines {
     connector: Connector,
     /// With the address that each leads to.
@@ -225,7 +221,7 @@ impl Lines {
         while let Some(mut line) = self.take(address) {
             match line.send(request).await {
                 Ok(answer) => return self.answered(address, line, answer),
-                // It was closed meanwhile, and nothing was sent.
+                // The connection was closed meanwhile, and nothing was sent.
                 Err(unsent) => match unsent.request {
                     Some(unsent) => request = *unsent,
                     None => return Forwarded::Lost,
@@ -266,7 +262,7 @@ impl Lines {
         Forwarded::Answered(answer)
     }
 
-    /// One that has given its last answer in full.
+    /// Takes a connection whose last response is complete.
     fn take(&self, address: &str) -> Option<Line> {
         let mut idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         let at = idle.iter().position(|(known, line)| known == address && line.is_ready())?;

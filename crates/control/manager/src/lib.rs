@@ -1,10 +1,8 @@
-//! What a manager does: leader duties, the cluster's API, the dispatcher, certificates.
+//! Everything a manager runs: the leader's control loops, the cluster API, the dispatcher and the
+//! certificate services.
 //!
-//! Owns: the loops that drive the deciders, the services that managers offer, and the way to the
-//! leader.
-//! Does not know: Raft, containers, netlink; it sees the store through its port.
-//! Invariant: nothing is decided here that a core crate decides, and no duty of a leader runs on a
-//! manager that does not lead.
+//! The decisions themselves are made in the core crates, and Raft is only seen through the `Store`
+//! interface. Leader duties only run while this manager leads.
 
 pub mod api;
 mod authority;

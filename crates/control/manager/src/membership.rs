@@ -1,8 +1,7 @@
-//! Bringing Raft's members in line with the nodes' roles.
+//! The leader's loop that reconciles Raft membership with node roles, one step at a time.
 //!
-//! Owns: asking the core for the next step, and performing it; also when all managers read a newer
-//! format, or all nodes trust another authority.
-//! Does not know: which step is safe; the core does. Invariant: one step at a time.
+//! It also raises the format level and finishes CA rotations. The `cluster` crate decides which
+//! step is safe.
 
 use base::Millis;
 use cluster::{Step, decide_format_level, decide_membership, decide_succession};
@@ -39,12 +38,11 @@ pub async fn run<S: Store, C: Clock>(
     }
 }
 
-/// Waits until a node that is to be a worker is none of the managers any more; `false`: it still
-/// was one after [`LET_GO_MAX`].
+/// Waits until a demoted node has left Raft. Returns `false` if it hasn't after [`LET_GO_MAX`].
 pub(crate) async fn until_let_go<S: Store, C: Clock>(store: &S, clock: &C, node: NodeId) -> bool {
     let deadline = Millis(clock.monotonic().0 + LET_GO_MAX.0);
     loop {
-        // A leader that was let go itself hears no more of it.
+        // A leader that was demoted itself gets no further updates.
         let is_let_go = store.snapshot().node(node).is_none_or(|node| node.manager.is_none());
         if is_let_go || !store.leadership().borrow().is_leader {
             return true;

@@ -1,13 +1,11 @@
-//! How often and how much: the knobs of the leader's loops.
-//!
-//! Owns: numbers with their reasons. Invariant: simulation and the daemon use the same defaults.
+//! Timings and limits of the leader's loops. The simulation uses the same defaults as the daemon.
 
 use base::Millis;
 
 /// Periods and bounds of a manager's loops.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Every key of every decider is looked at again this often, whatever events said.
+    /// How often every decider rescans all its keys, regardless of events.
     pub full_scan_period: Millis,
     /// Assignments and statuses are gathered this long: one message carries many.
     pub coalesce_period: Millis,
@@ -28,9 +26,8 @@ impl Default for Timing {
     }
 }
 
-/// Keys decided in one turn of the loop, before the atoms are proposed.
+/// Keys decided in one pass of the loop, before their changes are proposed.
 pub const KEYS_PER_TURN_MAX: usize = 1_000;
-/// Atoms of one proposal.
 pub const ATOMS_PER_PROPOSAL_MAX: usize = 200;
 /// Reports gathered into one proposal.
 pub const REPORTS_PER_PROPOSAL_MAX: usize = 10_000;
@@ -47,9 +44,9 @@ pub const PART_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const CONDITION_BYTES_MAX: usize = 256;
 /// Log subscriptions at a time.
 pub const SUBSCRIPTIONS_MAX: usize = 256;
-/// How long a node may take to look at one network.
+/// How long a node may take to check one network.
 pub const CHECK_LIMIT: Millis = Millis::from_secs(15);
-/// Nodes that look at a network at a time, for one `network check`.
+/// Nodes that run one `network check` at the same time.
 pub const CHECKS_AT_A_TIME: usize = 32;
 /// How long a node may take to open the connection that it was asked for.
 pub const CALL_LIMIT: Millis = Millis::from_secs(10);

@@ -1,8 +1,6 @@
-//! Streams between two nodes, which meet at a manager because workers have no standing port.
+//! Relays streams between two nodes through a manager, because workers don't listen on a port.
 //!
-//! Owns: the first two messages of such a stream, and relaying the rest.
-//! Does not know: what the nodes say to each other.
-//! Invariant: the called node learns the caller from its certificate, never from its words.
+//! The called node learns the caller's identity from its certificate, never from what it claims.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,7 +30,7 @@ const STREAMS_PER_NODE_MAX: usize = STREAMS_MAX / 8;
 /// Four records of TLS.
 const RELAY_BYTES: usize = 64 * 1024;
 
-/// Connects nodes with each other. Clones share everything.
+/// Connects nodes to each other. Clones share their state.
 #[derive(Clone)]
 pub struct Exchange {
     pub(crate) api: ClusterApi,
@@ -102,8 +100,8 @@ impl Exchange {
                 }
                 return self.connect(stream, from, to, request.image).await;
             }
-            // This node's own keeper judges for itself: a follower's copy of the state may be
-            // behind.
+            // This node's own volume worker checks for itself, since a follower's copy of the state
+            // may be stale.
             let is_holder = self
                 .api
                 .snapshot()
@@ -156,7 +154,7 @@ impl Exchange {
     }
 }
 
-/// Ends with the first direction that does: the other end may be a dead host.
+/// Stops as soon as either direction ends, since the other end may be a dead host.
 async fn relay(caller: PeerStream, called: TlsConn) -> io::Result<()> {
     let ((up, mut to_caller), (down, mut to_called)) =
         (tokio::io::split(caller), tokio::io::split(called));

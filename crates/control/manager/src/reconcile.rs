@@ -1,9 +1,8 @@
-//! The one loop that drives all deciders.
+//! The leader's reconcile loop, which runs all deciders and proposes their changes.
 //!
-//! Owns: marking keys dirty, the working copy, packing plans into proposals, wake-up times.
-//! Does not know: what any decider decides.
-//! Invariant: keys are decided on the last applied snapshot plus every plan made since, through the
-//! same `apply`; whenever that may differ from what the managers applied, the copy is rebuilt.
+//! Keys are decided on a working copy: the last applied snapshot plus all plans made since, applied
+//! with the same code as the store uses. The copy is rebuilt whenever it may differ from what was
+//! committed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +15,7 @@ use types::NodeId;
 
 use crate::options::{ATOMS_PER_PROPOSAL_MAX, KEYS_PER_TURN_MAX, Timing};
 
-/// Why the loop turned.
+/// Why the loop woke up.
 enum Cause {
     Shutdown,
     Leadership,
@@ -78,7 +77,7 @@ impl<D: Decider> Queue<D> {
     }
 }
 
-/// One time per key, in the order of the times.
+/// At most one wake-up time per key, ordered by time.
 #[derive(Debug)]
 struct Wakes<K> {
     times: BTreeMap<K, Timestamp>,
@@ -92,7 +91,7 @@ impl<K> Default for Wakes<K> {
 }
 
 impl<K: Ord + Copy> Wakes<K> {
-    /// The time of a key, in place of the one it had.
+    /// Sets a key's wake-up time, replacing any earlier one.
     fn set(&mut self, key: K, at: Option<Timestamp>) {
         if let Some(old) = self.times.remove(&key) {
             self.order.remove(&(old, key));
@@ -103,7 +102,7 @@ impl<K: Ord + Copy> Wakes<K> {
         }
     }
 
-    /// A key whose time has come; it has none from then on.
+    /// Removes and returns a key that is due.
     fn take_due(&mut self, now: Timestamp) -> Option<K> {
         let (_, key) = *self.order.first().filter(|(at, _)| *at <= now)?;
         self.set(key, None);
@@ -115,7 +114,7 @@ impl<K: Ord + Copy> Wakes<K> {
     }
 }
 
-/// A proposal under way, and what to look at again when it is refused.
+/// The state of the loop.
 struct Turn<S, C> {
     store: S,
     clock: C,
@@ -155,7 +154,7 @@ impl<S: Store, C: Clock> Turn<S, C> {
         }
     }
 
-    /// A new leader looks at everything; one that no longer leads forgets everything.
+    /// A new leader rescans everything, and a former leader drops its state.
     fn set_leading(&mut self, term: Option<u64>) {
         if self.led_term == term {
             return;
@@ -174,7 +173,7 @@ impl<S: Store, C: Clock> Turn<S, C> {
         self.retry_at = None;
     }
 
-    /// Keeps the time at which a node fell silent.
+    /// Records when a node went down.
     fn listen(&mut self, view: &Snapshot, id: NodeId) {
         let since = match view.node(id) {
             Some(node) if !node.is_lost() => {
@@ -198,7 +197,7 @@ impl<S: Store, C: Clock> Turn<S, C> {
             && self.scheduler.dirty.is_empty())
     }
 
-    /// When to turn without an event.
+    /// When to run without an event.
     fn next_turn(&self) -> Millis {
         let now = self.clock.monotonic();
         if self.is_dirty() {
@@ -252,7 +251,7 @@ impl<S: Store, C: Clock> Turn<S, C> {
         scheduler::Scheduler::mark_all(view, &mut self.scheduler.dirty);
     }
 
-    /// One turn: decides dirty keys on the working copy and proposes what they want.
+    /// Runs one pass: decides the dirty keys on the working copy, and proposes their changes.
     async fn decide_all(&mut self) {
         self.retry_at = None;
         let monotonic = self.clock.monotonic();
@@ -278,8 +277,7 @@ impl<S: Store, C: Clock> Turn<S, C> {
         }
     }
 
-    /// Lets every decider decide its dirty keys, in the order of the pipeline, until none is left
-    /// or the turn is full.
+    /// Runs the deciders in pipeline order, until no key is dirty or the pass is full.
     fn decide_turn(&mut self, now: Timestamp) -> Vec<ChangeSet> {
         let mut atoms = Vec::new();
         let monotonic = self.clock.monotonic();
@@ -328,7 +326,8 @@ impl<S: Store, C: Clock> Turn<S, C> {
         true
     }
 
-    /// Applies an atom to the working copy; one that is refused there would be refused everywhere.
+    /// Applies a change set to the working copy. One that is rejected there would be rejected
+    /// everywhere.
     fn try_out<D: Decider>(&mut self, now: Timestamp, atom: ChangeSet, atoms: &mut Vec<ChangeSet>) {
         let stamp = Stamp { index: self.copy.index() + 1, time: now };
         let mut events = Vec::new();
@@ -350,7 +349,7 @@ impl<S: Store, C: Clock> Turn<S, C> {
             Ok(applied) => {
                 let refused = applied.results.iter().filter(|result| result.is_err()).count();
                 if refused > 0 {
-                    // Somebody else's entry landed in between: everything is looked at again.
+                    // Another entry was committed in between, so rescan everything.
                     tracing::debug!(refused, "atoms were refused, looking again");
                     self.next_scan = Millis::ZERO;
                 }

@@ -1,8 +1,8 @@
-//! The services of the managers' port, and the adapter from gRPC streams to sessions.
+//! The gRPC services on the managers' port, and the adapter from gRPC streams to dispatcher
+//! sessions.
 //!
-//! Owns: which service is open to whom. Does not know: sockets and TLS.
-//! Invariant: every call but those of `Bootstrap` needs a certificate of this cluster, of a node
-//! that was not removed; a call for managers, of one that the store has as a manager.
+//! Every call except `Bootstrap` needs a certificate of this cluster, from a node that has not been
+//! removed. Manager calls also need the store to list the node as a manager.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -39,7 +39,7 @@ use crate::dispatcher::DispatcherHandle;
 use crate::dispatcher_addresses;
 use crate::options::OUTBOX_MAX;
 
-/// Answers requests of clients that another manager, this node, has forwarded.
+/// Handles client requests that another manager has forwarded.
 pub type Answerer = Arc<
     dyn Fn(NodeId, http::Request<Body>) -> BoxFuture<'static, http::Response<Body>> + Send + Sync,
 >;
@@ -68,7 +68,7 @@ pub fn router<S: Store, C: Clock>(managers: Managers<S, C>) -> Routes {
         .add_service(ForwardedControl { managers })
 }
 
-/// Answers requests of docker's API that other managers forward, until the stream ends.
+/// Serves the Docker API requests that other managers forward, until the stream ends.
 pub async fn serve_managers<S: Store, C: Clock>(
     incoming: impl Stream<Item = std::io::Result<TlsConn>>,
     managers: Managers<S, C>,
@@ -103,7 +103,7 @@ pub async fn serve_managers<S: Store, C: Clock>(
 }
 
 impl<S: Store, C: Clock> Managers<S, C> {
-    /// Checks the manager with each request: a connection outlives the role of whoever opened it.
+    /// Authorizes every request, since a connection can outlive its manager's role.
     fn forwarded(
         &self,
         peer: Option<PeerInfo>,
@@ -151,10 +151,10 @@ impl<S: Store, C: Clock> tower::Service<http::Request<tonic::body::Body>>
     }
 }
 
-/// Of other managers, each of which keeps a few.
+/// Connections from other managers, each of which keeps a few.
 const CONNECTIONS_MAX: usize = 1_024;
 
-/// The service `Dispatcher`.
+/// The `Dispatcher` gRPC service.
 struct Sessions<S, C> {
     managers: Managers<S, C>,
 }
@@ -276,8 +276,8 @@ async fn pump(mut stream: Streaming<NodeMessage>, tx: mpsc::Sender<NodeMessage>)
     }
 }
 
-/// A large message waits until the queue has that much more room, so that the queue is bounded in
-/// bytes too. `None` if the link is closed.
+/// A large message waits for extra capacity, so that the queue is bounded in bytes too. Returns
+/// `None` if the link is closed.
 async fn forward(tx: &mpsc::Sender<NodeMessage>, message: NodeMessage) -> Option<()> {
     let slots = prost::Message::encoded_len(&message) / (wire::MESSAGE_BYTES_MAX / OUTBOX_MAX);
     tx.reserve_many(slots.clamp(1, OUTBOX_MAX)).await.ok()?.next()?.send(message);

@@ -1,9 +1,7 @@
-//! Whether this manager may stand for election.
+//! Watches the state to decide whether this manager may campaign for leadership.
 //!
-//! Owns: following what the store says of this manager.
-//! Does not know: how an election is stood for, how a clock is judged, or what becomes of a cluster
-//! in which nobody stands: the store of each manager has patience with that.
-//! Invariant: what was told last is what the state says, a membership period late at most.
+//! The result lags the state by at most one membership period. If no manager may campaign, each
+//! store eventually does so anyway.
 
 use base::Millis;
 use cluster::may_stand;
@@ -13,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::options::Timing;
 
-/// Tells whether this manager may stand, whenever that changes; returns on shutdown.
+/// Calls `tell` whenever the permission changes, until shutdown.
 pub async fn run<S: Store, C: Clock>(
     store: S,
     clock: C,

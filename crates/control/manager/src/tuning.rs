@@ -1,7 +1,5 @@
-//! Settings of the cluster that each manager follows.
-//!
-//! Owns: telling it. Does not know: what it makes of them.
-//! Invariant: what was told last is what the state says, a membership period late at most.
+//! Passes the cluster's snapshot settings on to this manager's store, at most one membership period
+//! after they change.
 
 use base::Millis;
 use interfaces::Clock;
@@ -11,7 +9,7 @@ use types::Cluster;
 
 use crate::options::Timing;
 
-/// Tells what the cluster's settings say; returns on shutdown.
+/// Calls `tell` with the cluster's settings, until shutdown.
 pub async fn run<S: Store, C: Clock>(
     store: S,
     clock: C,
@@ -20,7 +18,7 @@ pub async fn run<S: Store, C: Clock>(
     mut shutdown: watch::Receiver<bool>,
 ) {
     loop {
-        // What a copy that is not whole says may be long outdated.
+        // A copy that has not caught up may be badly outdated.
         if let Some(cluster) = store.snapshot().cluster().filter(|_| store.is_whole()) {
             tell(cluster);
         }

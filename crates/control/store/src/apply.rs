@@ -1,8 +1,7 @@
-//! The thread that the machine lives on.
+//! The thread that applies entries to the state machine and publishes its view.
 //!
-//! Owns: the machine, the published view, the order in which changes are told.
-//! Does not know: Raft, files.
-//! Invariant: whoever is told of an entry, by hook, counter or reply, finds it in the view.
+//! The view is updated first, so anyone who learns of an entry through the hook, the counter or a
+//! reply can find it there.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -102,7 +101,7 @@ impl<M: Machine> Applier<M> {
         self.ask(Command::Apply { entries, last, reply }, answer).await
     }
 
-    /// Replaces the machine by what `source` holds; it ends with entry `index`.
+    /// Replaces the state with the snapshot in `source`, which ends at entry `index`.
     pub(crate) async fn restore(
         &self,
         index: u64,
@@ -134,7 +133,7 @@ struct Worker<M: Machine> {
 impl<M: Machine> Worker<M> {
     fn run(mut self, mut commands: mpsc::Receiver<Command>) {
         while let Some(command) = commands.blocking_recv() {
-            // Whoever asked may be gone; the state has changed all the same.
+            // The sender may be gone, but the state has changed regardless.
             match command {
                 Command::Apply { entries, last, reply } => {
                     drop(reply.send(self.apply(entries, &last)));

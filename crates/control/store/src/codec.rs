@@ -1,7 +1,6 @@
-//! Entries, votes and memberships as bytes: entry format 1, for the disk and for other managers.
+//! Encodes entries, votes and memberships (entry format 1), for both the disk and the network.
 //!
-//! Owns: one strict encoding. Does not know: files, messages.
-//! Invariant: what is not understood to the last byte is refused; nothing is skipped.
+//! Decoding is strict: unknown or trailing bytes are an error.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,5 @@
-//! Raft's messages between openraft's types and the wire's.
-//!
-//! Owns: the conversions both ways. Does not know: connections.
-//! Invariant: a missing part is refused by name, never replaced by a default.
+//! Converts Raft messages between openraft's types and protobuf. A missing field is an error, never
+//! a default.
 
 use bytes::Bytes;
 use openraft::raft::{

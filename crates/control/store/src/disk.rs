@@ -1,8 +1,7 @@
-//! The directory that the log and the snapshots live in.
+//! The file operations that the log and snapshots need, behind a trait so that tests can inject
+//! faults.
 //!
-//! Owns: the few file operations the store needs, and their real implementation.
-//! Does not know: what the files hold.
-//! Invariant: nothing is durable before `sync` (data) or `sync_dir` (names) has returned well.
+//! Data is only durable after `sync` succeeds, and file names only after `sync_dir` does.
 
 #[cfg(test)]
 pub(crate) mod faulty;
@@ -15,12 +14,12 @@ use std::sync::Arc;
 
 /// A flat directory of files.
 pub(crate) trait Disk: Send + Sync + 'static {
-    /// A new empty file; one of that name is emptied.
+    /// Creates an empty file, truncating any existing one.
     fn create(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     /// An existing file, for reading and writing.
     fn open(&self, name: &str) -> io::Result<Arc<dyn DiskFile>>;
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Removing what is not there is well.
+    /// Removing a missing file succeeds.
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Names of all files, sorted.
     fn list(&self) -> io::Result<Vec<String>>;
@@ -43,7 +42,7 @@ pub(crate) trait DiskFile: Send + Sync + 'static {
     fn set_len(&self, len: u64) -> io::Result<()>;
 }
 
-/// A directory of the machine.
+/// A directory in the real file system.
 #[derive(Debug, Clone)]
 pub(crate) struct RealDisk {
     dir: PathBuf,

@@ -1,7 +1,4 @@
-//! What the store answers when it cannot do what it was asked.
-//!
-//! Owns: the errors of its interface. Does not know: statuses of a wire.
-//! Invariant: an error that leaves the outcome open says so; all others changed nothing.
+//! The store's errors. Unless an error says that the outcome is unknown, nothing was changed.
 
 use std::io;
 use std::path::PathBuf;
@@ -73,7 +70,7 @@ pub enum ProposeError {
     /// The store has stopped; nothing is stored any more.
     #[error("the store has stopped: {0}")]
     Halted(Arc<str>),
-    /// It may be stored or not: read, then decide.
+    /// The proposal may or may not have been stored. Read the state before retrying.
     #[error("no answer to the proposal in time: it may have been stored or not")]
     Unknown,
 }
@@ -88,7 +85,7 @@ impl ProposeError {
     }
 }
 
-/// The newest state could not be had.
+/// A consistent read was not possible.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ReadError {
     /// Ask the leader.
@@ -105,7 +102,7 @@ pub enum ReadError {
     Halted(Arc<str>),
 }
 
-/// The members were not changed.
+/// A membership change failed.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum MembershipError {
     /// Ask the leader.

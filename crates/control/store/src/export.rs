@@ -1,9 +1,8 @@
-//! The whole state in one sealed file: lines of text, an empty line, a salt, and sealed pieces of
-//! a snapshot.
+//! The cluster backup file: a text header, an empty line, a salt, and an encrypted snapshot in
+//! chunks.
 //!
-//! Owns: that format. Does not know: where the file or its key is kept.
-//! Invariant: each piece is bound to the text and to its place, and the snapshot marks its own end,
-//! so that a file which is changed or cut is refused whole.
+//! Each chunk is authenticated with the header and its position, and the snapshot marks its own
+//! end, so a modified or truncated file is rejected.
 
 use std::io::Write as _;
 
@@ -26,7 +25,7 @@ pub enum ImportError {
     State(#[from] wire::StoredError),
 }
 
-/// The file's bytes; `None` without a cluster, or when the system has no entropy to give.
+/// Returns the file's bytes, or `None` if there is no cluster or no entropy.
 #[must_use]
 pub fn export(view: &Snapshot, key: &DataKey, now: Timestamp) -> Option<Vec<u8>> {
     let (cluster, salt) = (view.cluster()?, salt()?);
@@ -51,10 +50,8 @@ pub fn export(view: &Snapshot, key: &DataKey, now: Timestamp) -> Option<Vec<u8>>
     Some(file)
 }
 
-/// Reads what [`export`] gave.
-///
-/// # Errors
-/// When it is another file, damaged, of another key or of a newer version.
+/// Reads a file written by [`export`]. Fails if it is damaged, newer, or encrypted with another
+/// key.
 pub fn import(mut file: Vec<u8>, key: &DataKey) -> Result<Snapshot, ImportError> {
     let end = file.windows(2).position(|pair| pair == b"\n\n");
     let end = end.filter(|_| file.starts_with(MAGIC.as_bytes())).ok_or(ImportError::Format)?;

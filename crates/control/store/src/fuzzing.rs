@@ -1,8 +1,6 @@
-//! What the log's decoders are given by files, for tests that feed them anything.
+//! Fuzzing entry points for the log's decoders.
 //!
-//! Owns: the ways in. Does not know: how inputs are made.
-//! Invariant: whatever the bytes are, an error or a value comes back, and a value that is written
-//! again gives one that is read as the same.
+//! Any input must produce an error or a value, and a value must round-trip.
 
 use bytes::Bytes;
 

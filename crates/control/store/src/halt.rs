@@ -1,7 +1,5 @@
-//! Why a store has stopped.
-//!
-//! Owns: the one reason, told to everybody who watches. Does not know: who gives it.
-//! Invariant: the first reason stays; what follows from it does not hide it.
+//! Records why the store has stopped. Only the first reason is kept, so that follow-up errors don't
+//! hide the cause.
 
 use std::io;
 use std::sync::Arc;

@@ -1,9 +1,7 @@
-//! To which manager a store directory belongs.
+//! The `raft.id` file, which ties a store directory to one manager.
 //!
-//! Owns: the file `raft.id`, and the drawing of raft numbers.
-//! Does not know: what else is in the directory.
-//! Invariant: a directory is never opened as another manager: its log would be taken for that
-//! manager's promises.
+//! A directory is never opened by another manager, since it would inherit votes and log entries
+//! that it never made.
 
 use std::fs;
 use std::io;
@@ -33,7 +31,7 @@ pub enum IdentityError {
     Other { path: PathBuf, found: String, expected: String },
 }
 
-/// The raft number of the store in `dir`; `None` when there is none.
+/// Returns the Raft ID of the store in `dir`, if there is one.
 ///
 /// # Errors
 /// When the file cannot be read, or is of an unknown format.
@@ -41,10 +39,10 @@ pub fn stored_raft_id(dir: &Path) -> Result<Option<u64>, IdentityError> {
     Ok(load(&dir.join(FILE))?.map(|stored| stored.raft_id))
 }
 
-/// A raft number nobody had before, out of random bits.
+/// Makes a new Raft ID from random bits.
 #[must_use]
 pub fn fresh_raft_id(random: u64) -> u64 {
-    // Zero is nobody; the top bit stays clear for languages without unsigned numbers.
+    // Zero is reserved. The top bit stays clear for languages without unsigned integers.
     (random & i64::MAX as u64).max(1)
 }
 
@@ -65,7 +63,7 @@ pub(crate) fn check_or_create(
     }
 }
 
-/// Gives the directory to a raft number, whoever had it.
+/// Assigns the directory to a Raft ID, whoever owned it before.
 pub(crate) fn replace(
     dir: &Path,
     raft_id: u64,

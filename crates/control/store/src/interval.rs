@@ -1,7 +1,6 @@
-//! When a snapshot is due.
+//! Triggers a snapshot after a configurable number of entries.
 //!
-//! Owns: counting the entries since the last one. Does not know: how a snapshot is written.
-//! Invariant: one that could not be written is tried again after as many entries, not at once.
+//! If a snapshot fails, the next attempt comes after as many entries again.
 
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
@@ -10,7 +9,7 @@ use crate::machine::Machine;
 use crate::raft_types::LogId;
 use crate::store::RaftOf;
 
-/// Asks for snapshots until openraft is gone.
+/// Requests snapshots until openraft stops.
 pub(crate) async fn follow<M: Machine>(raft: RaftOf<M>, mut entries: watch::Receiver<u64>) {
     let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
     let mut metrics = raft.metrics();

@@ -1,8 +1,6 @@
-//! Who leads, for everybody outside.
+//! Derives the current leader from openraft's metrics, and publishes it on a watch channel.
 //!
-//! Owns: the reading of openraft's metrics into one small value, and the watch of it.
-//! Does not know: what leaders do.
-//! Invariant: a leader that has not heard from a majority for two leases is none.
+//! A leader that has not heard from a majority for two leases no longer counts as the leader.
 
 use base::Id;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -24,8 +22,8 @@ pub struct Leadership {
     pub leader: Option<LeaderRef>,
     /// `true` if this manager is the leader.
     pub is_me: bool,
-    /// `true` when this manager leads and its state has everything that leaders before it
-    /// committed. Duties of the leader begin then, not before.
+    /// `true` once this manager leads and has applied everything that earlier leaders committed.
+    /// Leader duties only start then.
     pub ready: bool,
 }
 

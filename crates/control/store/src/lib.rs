@@ -1,9 +1,8 @@
-//! Durable, replicated state of the managers: Raft, its log, its snapshots, its network.
+//! The managers' replicated store: Raft with its log, snapshots and transport. This is the only
+//! crate that uses openraft.
 //!
-//! Owns: everything about openraft, the only crate that knows it; the files in the raft directory.
-//! Does not know: what the state means ([`Machine`] does), who decides, what callers may do.
-//! Invariant: a proposal that was answered is on the disks of a majority, and is applied in the
-//! same order everywhere.
+//! An acknowledged proposal is on the disks of a majority, and is applied in the same order
+//! everywhere. What the entries mean is up to the [`Machine`].
 
 mod apply;
 mod codec;

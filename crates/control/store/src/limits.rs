@@ -1,7 +1,5 @@
-//! Every bound of this crate, with its reason.
-//!
-//! Owns: the numbers that are not options. Does not know: who uses them.
-//! Invariant: a bound that a caller can meet is also named in the error that reports it.
+//! Fixed limits and timeouts of the store, each with its reason. Errors name any limit that a
+//! caller can hit.
 
 use std::time::Duration;
 
@@ -31,9 +29,9 @@ pub const APPLY_BATCH_MAX: usize = 512;
 pub const APPLY_QUEUE_MAX: usize = 4;
 /// How long to wait before trying again to make room for the log.
 pub const SPACE_RETRY: Duration = Duration::from_millis(500);
-/// Period of the look at free space.
+/// How often free disk space is checked.
 pub const SPACE_PERIOD: Duration = Duration::from_millis(500);
-/// A leader that cannot give up leadership for want of space tries again after this long.
+/// How long a leader that is low on disk space waits before it tries again to hand over.
 pub const SPACE_TRANSFER_RETRY: Duration = Duration::from_secs(15);
 /// How long the handing over of leadership may take, with its repetitions.
 pub const TRANSFER_LIMIT: Duration = Duration::from_secs(5);
@@ -45,7 +43,7 @@ pub const SNAPSHOT_CHUNKS_QUEUED: usize = 8;
 pub const SNAPSHOT_IDLE: Duration = Duration::from_secs(30);
 /// A whole snapshot, with its installation.
 pub const SNAPSHOT_LIMIT: Duration = Duration::from_secs(15 * 60);
-/// A snapshot that could not be written for want of space is tried again after this long.
+/// A snapshot that failed for lack of disk space is retried after this long.
 pub const SNAPSHOT_RETRY: Duration = Duration::from_secs(2);
 /// Size of a message between managers: a full read plus one largest entry.
 pub const MESSAGE_BYTES_MAX: usize = READ_BYTES_MAX + FRAME_BYTES_MAX + 64 * 1024;
@@ -55,9 +53,9 @@ pub const CONNECTIONS_QUEUED: usize = 64;
 pub const PROPOSE_RETRY: Duration = Duration::from_millis(5);
 /// A member further behind than this many entries is not made a voter.
 pub const PROMOTE_LAG_MAX: u64 = 200;
-/// Pause between looks at a learner's progress.
+/// How often a learner's progress is checked.
 pub const PROMOTE_POLL: Duration = Duration::from_millis(20);
-/// Niceness asked for the raft thread; refused without the right, which is only logged.
+/// The niceness requested for the Raft thread. A lack of permission is only logged.
 pub const RAFT_THREAD_NICE: i32 = -15;
 /// Members of a cluster's raft: seven managers, and room while they are replaced.
 pub const MEMBERS_MAX: usize = 32;

@@ -1,7 +1,5 @@
-//! The log as openraft wants it.
-//!
-//! Owns: the adaptation of [`Wal`] to openraft's traits. Does not know: how the log is stored.
-//! Invariant: openraft is told that something is durable by the log's writer and by nobody else.
+//! Implements openraft's log storage on top of [`Wal`]. Only the log's writer thread reports
+//! entries as durable.
 
 #[cfg(test)]
 mod suite;
@@ -22,7 +20,7 @@ use crate::wal::{Wal, WalError};
 #[derive(Clone)]
 pub(crate) struct LogStore {
     wal: Wal,
-    /// The last entry that the state had shown before the start.
+    /// The last entry that was visible to readers before the restart.
     shown: Option<LogId>,
 }
 
@@ -128,7 +126,8 @@ impl RaftLogStorage<Types> for LogStore {
             return Ok(Some(shown));
         }
         if shown.index >= end {
-            // A majority of others had it: here the end of the log was lost with the power.
+            // A majority of the others had this entry, but a power failure lost the end of the log
+            // here.
             return Ok(self.get_log_state().await?.last_log_id);
         }
         let entry = self.read(shown.index, shown.index + 1, usize::MAX)?.pop();

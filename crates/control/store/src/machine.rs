@@ -1,8 +1,5 @@
-//! What is replicated, as the store sees it.
-//!
-//! Owns: the trait that the state implements, and how its changes are told.
-//! Does not know: what the bytes mean.
-//! Invariant: `apply` gives the same result for the same entries on every manager.
+//! The state machine trait that the store replicates. `apply` must give the same result on every
+//! manager.
 
 use std::io::{self, Read};
 
@@ -49,15 +46,16 @@ pub struct ApplyHalt {
     pub reason: String,
 }
 
-/// One change of the state, told in order on the machine's thread, after the view shows it.
+/// A change of the state. It is reported in order, on the state machine's thread, once the view
+/// includes it.
 #[derive(Debug)]
 pub enum Applied<'a, R> {
-    /// The entry at `index` was applied. Entries since the last snapshot are told again after a
+    /// The entry at `index` was applied. Entries since the last snapshot are reported again after a
     /// restart.
     Entry { index: u64, reply: &'a R },
     /// The whole state was replaced by a snapshot that ends with entry `index`.
     Restored { index: u64 },
 }
 
-/// Told of every change; it must not block.
+/// Called for every change. Must not block.
 pub type OnApply<R> = Box<dyn FnMut(Applied<'_, R>) + Send>;

@@ -1,8 +1,6 @@
-//! Who belongs to the cluster's raft, and how that changes.
+//! Raft membership changes: bootstrap, adding learners, promotion, removal and leadership transfer.
 //!
-//! Owns: the guards that keep a majority reachable, and the steps of each change.
-//! Does not know: nodes' roles; whoever calls has decided who should be a manager.
-//! Invariant: no change is begun that would leave fewer reachable voters than a majority.
+//! A change is not started if it would leave fewer than a majority of voters reachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +19,7 @@ use crate::raft_types::{Peer, Types};
 use crate::space::best_successor;
 use crate::store::{RaftStore, leader_of};
 
-/// One member of the raft.
+/// One member of the Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
     pub raft_id: u64,
@@ -32,7 +30,7 @@ pub struct Member {
     pub voter: bool,
     /// `true` if the leader has heard from the member lately; known on the leader only.
     pub reachable: Option<bool>,
-    /// Up to where its log is the leader's; known on the leader only.
+    /// The last log index known to match the leader's. Only known on the leader.
     pub matched: Option<u64>,
 }
 
@@ -62,8 +60,8 @@ impl<M: Machine> RaftStore<M> {
         membership.nodes().map(member).collect()
     }
 
-    /// `true` if this manager is a voter in a membership that is final: while a change goes on, the
-    /// majorities of before and after are both needed.
+    /// `true` if this manager is a voter in a final membership. During a change, both the old and
+    /// the new majority are needed.
     #[must_use]
     pub fn votes(&self) -> bool {
         let metrics = self.inner.raft.metrics();
@@ -79,10 +77,8 @@ impl<M: Machine> RaftStore<M> {
         self.inner.has_history()
     }
 
-    /// Begins a cluster with this manager alone, and waits until it leads.
-    ///
-    /// # Errors
-    /// When it belongs to a cluster already.
+    /// Starts a cluster with only this manager, and waits until it leads. Fails if it already
+    /// belongs to one.
     pub async fn bootstrap(&self) -> Result<(), MembershipError> {
         let members = BTreeMap::from([(self.inner.raft_id, self.inner.peer.clone())]);
         match self.inner.raft.initialize(members).await {
@@ -102,10 +98,8 @@ impl<M: Machine> RaftStore<M> {
         }
     }
 
-    /// Adds a manager that only receives. Adding it again with another address changes that.
-    ///
-    /// # Errors
-    /// When this manager does not lead, or the raft number is another node's.
+    /// Adds a non-voting member, or updates its address. Fails if this manager doesn't lead, or the
+    /// Raft ID belongs to another node.
     pub async fn add_learner(
         &self,
         raft_id: u64,
@@ -149,7 +143,8 @@ impl<M: Machine> RaftStore<M> {
                 let progress = metrics.replication.as_ref();
                 let matched = progress.and_then(|all| all.get(&raft_id).copied().flatten());
                 let last = metrics.last_log_index.unwrap_or(0);
-                // Nothing received yet is far behind, however short the log is.
+                // A member that has received nothing counts as far behind, however short the log
+                // is.
                 matched.map_or(last + PROMOTE_LAG_MAX + 1, |id| last.saturating_sub(id.index))
             };
             if let Some(error) = self.not_leader() {
@@ -257,7 +252,7 @@ impl<M: Machine> RaftStore<M> {
                 Ok(Err(_)) => return Err(self.stopped().into()),
                 Err(_) => {}
             }
-            // Somebody else may have won; with nobody known yet the election is under way.
+            // Another voter may have won. If no leader is known yet, the election is still running.
             if let Some(MembershipError::NotLeader { leader: Some(leader) }) = self.not_leader() {
                 return Err(MembershipError::NotLeader { leader: Some(leader) });
             }

@@ -1,9 +1,7 @@
-//! The dialling side of Raft between managers.
+//! The Raft client: sends RPCs to other managers, with one connection per member and purpose.
 //!
-//! Owns: one client per member and purpose, each on a connection of its own.
-//! Does not know: what entries mean, who may be a member.
-//! Invariant: every call ends: by an answer, by its limit or by the loss of its connection. A
-//! connection is used only when its certificate names the node that the membership says.
+//! Every call ends with a response, a timeout or a lost connection. A connection is only used if
+//! its certificate names the node that the membership expects.
 
 use std::future::Future;
 use std::io::Read;
@@ -45,7 +43,7 @@ type Snapshot = openraft::alias::SnapshotOf<Types, SnapshotFile>;
 /// The protocol that marks a connection as Raft's.
 pub(crate) const PROTOCOL: &[u8] = b"shoal-raft";
 
-/// Makes the clients.
+/// Creates the clients for openraft.
 #[derive(Clone)]
 pub(crate) struct Network {
     pub(crate) own: u64,
@@ -170,7 +168,7 @@ impl RaftNetworkV2<Types> for Client {
         }
     }
 
-    /// Pipelined: requests go out as they come, answers come back in order.
+    /// Pipelined: requests are sent without waiting, and responses arrive in order.
     ///
     /// Nothing is dialled before there is a request: it is the stream of requests that waits after
     /// an error, so a member that cannot be reached would be dialled again at once, and for ever.
@@ -339,5 +337,5 @@ fn malformed(error: &ConvertError) -> RpcError {
     Unreachable::from_string(error).into()
 }
 
-/// Room for one large read on the way, so that a stream is not stalled by round trips.
+/// Large enough for one big read in flight, so that round trips don't stall a stream.
 const WINDOW_BYTES: u32 = 8 * 1024 * 1024;

@@ -1,7 +1,5 @@
-//! How a store is run.
-//!
-//! Owns: the options and the timings with their profiles. Does not know: what they lead to.
-//! Invariant: a follower waits for several heartbeats before it stands for election.
+//! Options and timing profiles of the store. A follower always waits several heartbeats before it
+//! starts an election.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -49,8 +47,8 @@ pub struct Tuning {
     pub free_bytes_floor: u64,
     /// A proposal that is not answered in this time is given up, its outcome unknown.
     pub proposal_timeout: Millis,
-    /// A manager that is not to lead stands for election all the same when no member has led, or
-    /// sought to, for this long.
+    /// A manager that may not lead campaigns anyway once there has been no leader or candidate for
+    /// this long.
     pub leaderless_patience: Millis,
 }
 
@@ -68,7 +66,7 @@ impl Default for Tuning {
     }
 }
 
-/// When managers take each other for lost.
+/// Heartbeat and election timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
     /// Between two heartbeats.
@@ -95,7 +93,7 @@ impl Timing {
         self.election_max.as_duration()
     }
 
-    /// A connection that cannot be made in this time will not be made.
+    /// The timeout for connecting to another manager.
     pub(crate) const fn connect_timeout(&self) -> Duration {
         self.election_max.as_duration()
     }
@@ -105,7 +103,7 @@ impl Timing {
         (self.election_max.as_duration() * 2).max(Duration::from_secs(1))
     }
 
-    /// Until a stream of appends must be open.
+    /// How long opening a stream of appends may take.
     pub(crate) fn append_idle(&self) -> Duration {
         self.election_max.as_duration() * 4
     }
@@ -120,13 +118,15 @@ impl Tuning {
             election_timeout_min: election_min.0,
             election_timeout_max: election_max.0,
             max_payload_entries: APPEND_ENTRIES_MAX,
-            // The cluster's settings say when, and may change: see `interval.rs`.
+            // Shoal triggers snapshots itself, because the cluster's interval can change at run
+            // time.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: self.keep_entries,
             replication_lag_threshold: PROMOTE_LAG_MAX,
             install_snapshot_timeout: crate::limits::SNAPSHOT_IDLE.as_millis() as u64,
             enable_pre_vote: Some(true),
-            // The state lives in memory: a restarted leader must be elected to know what counts.
+            // The state is in memory, so a restarted leader must be re-elected to learn what is
+            // committed.
             enable_leader_restore: Some(false),
             ..Config::default()
         };

@@ -1,10 +1,9 @@
-//! How far the state had come, on disk: what was shown once is shown again after a restart.
+//! Persists the last applied index in the file `applied`, so that a restarted manager never serves
+//! an older state than it did before.
 //!
-//! Owns: the file `applied`, and whether this manager's copy is whole.
-//! Does not know: the log, what the state means.
-//! Invariant: an entry is recorded before anybody can see it in the view. Only the machine's thread
-//! waits for that, never Raft's; a crash of the daemon loses nothing of it, one of the machine at
-//! most what was written since the last [`Progress::sync`].
+//! An entry is recorded before it becomes visible. Only the state machine's thread waits for that,
+//! never Raft's. A daemon crash loses nothing, and a host crash at most what was written since the
+//! last [`Progress::sync`].
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,7 +19,7 @@ use crate::raft_types::LogId;
 pub(crate) struct Progress(Arc<Inner>);
 
 struct Inner {
-    /// None: the disk has no room for it. The copy is then whole only after a leader said so.
+    /// `None` if the disk had no space for the file. The copy then needs a leader to catch up.
     file: Option<Arc<dyn DiskFile>>,
     state: Mutex<State>,
 }
@@ -33,9 +32,9 @@ struct State {
 }
 
 impl Progress {
-    /// Opens the file or begins it, and gives the last entry that the state had shown. The copy is
-    /// whole when the log, which ends before `end`, still has that entry: what the others had
-    /// confirmed may have been lost here with the power.
+    /// Opens or creates the file, and returns the last entry that was served. The copy is caught up
+    /// if the log, which ends before `end`, still has that entry. A power failure may have lost
+    /// entries here that the others had confirmed.
     pub(crate) fn open(disk: &dyn Disk, end: u64) -> (Self, Option<LogId>) {
         let (file, found) = match disk.open(FILE) {
             Ok(file) => {
@@ -49,13 +48,13 @@ impl Progress {
         (Self(Arc::new(Inner { file, state: Mutex::new(state) })), found)
     }
 
-    /// `true` if the copy has everything that this manager ever showed. It has not while a new
-    /// manager receives its first entries, nor after a start on files that do not record it.
+    /// `true` if this copy has everything that the manager ever served. It is `false` while a new
+    /// manager receives its first entries, and after starting from files without this record.
     pub(crate) fn is_whole(&self) -> bool {
         self.state().whole
     }
 
-    /// The copy is whole as of `applied`, and every entry is recorded from now on.
+    /// Marks the copy as caught up as of `applied`. Every entry is recorded from now on.
     pub(crate) fn set_whole(&self, applied: &LogId) {
         let mut state = self.state();
         if !state.whole {
@@ -64,7 +63,7 @@ impl Progress {
         }
     }
 
-    /// The entry is about to be seen.
+    /// Records an entry that is about to become visible.
     pub(crate) fn record(&self, id: &LogId) {
         let mut state = self.state();
         if state.whole {
@@ -124,7 +123,7 @@ fn encode(id: &LogId) -> [u8; RECORD_BYTES] {
     record
 }
 
-/// `None` for one that was never written, or is damaged: then a leader must say what counts.
+/// Returns `None` if the record is missing or damaged. A leader must then say what is committed.
 fn read(file: &dyn DiskFile) -> Option<LogId> {
     let mut record = [0; RECORD_BYTES];
     let read: io::Result<()> = file.read_exact_at(&mut record, 0);

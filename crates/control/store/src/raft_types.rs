@@ -1,8 +1,4 @@
-//! The types that openraft is run with.
-//!
-//! Owns: the choice of types, and short names for them.
-//! Does not know: files, network.
-//! Invariant: none of them leaves this crate.
+//! The type configuration for openraft, with short aliases. None of these types leave the crate.
 
 use std::any::Any;
 use std::fmt::{self, Debug, Display, Formatter};
@@ -53,7 +49,7 @@ impl Debug for ErasedReply {
 /// A member of the cluster's raft, as the log holds it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Peer {
-    /// The node's identity as a number; 0 stands for none and is refused by the codec.
+    /// The node ID as a number. Zero is invalid, and the codec rejects it.
     pub(crate) node: u128,
     /// `host:port`.
     pub(crate) address: String,

@@ -1,9 +1,8 @@
-//! The way back from a lost majority: one manager goes on alone with the state that it has.
+//! Recovers from a lost quorum by rewriting one manager's files as a single-member cluster. No
+//! store may be open meanwhile.
 //!
-//! Owns: the files that its store begins from, written while no store is open.
-//! Does not know: when that is right; whoever asks has given the others up.
-//! Invariant: nothing that this manager has is dropped. An entry at the end of its log may have
-//! been answered though this manager never heard so, and is therefore kept.
+//! Uncommitted entries at the end of the log are kept, because they may have been acknowledged
+//! without this manager learning of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -25,13 +24,10 @@ use crate::raft_types::{
 use crate::snapshot::Snapshots;
 use crate::wal::{Wal, WalOptions};
 
-/// Makes the cluster of the store in `options.dir` one of this manager alone. Its raft number, in
-/// `options`, must be a new one: messages of the others are for the old one, and are refused should
-/// they come back. `begin` gets the whole state with the index that it is to have, and gives the
-/// one to begin from. Interrupted, this can be done again.
-///
-/// # Errors
-/// When the files cannot be read or written, or the state cannot be had from them.
+/// Turns the store in `options.dir` into a cluster of only this manager. The Raft ID in `options`
+/// must be new, so that messages from returning members are rejected. `begin` receives the full
+/// state and its new index, and returns the state to start from. Safe to repeat after an
+/// interruption.
 pub async fn reform<M: Machine>(
     options: Options<M>,
     begin: impl FnOnce(&M::View, u64) -> M::View,
@@ -39,7 +35,7 @@ pub async fn reform<M: Machine>(
     go_alone(options, None, begin).await
 }
 
-/// Makes a store in an empty directory, whose only manager begins with `view` at `index`.
+/// Creates a store in an empty directory, whose only manager starts with `view` at `index`.
 ///
 /// # Errors
 /// When the files cannot be written.

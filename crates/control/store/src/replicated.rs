@@ -1,8 +1,7 @@
-//! The replicated state behind its port.
+//! Implements the `Store` interface on top of [`RaftStore`], with the cluster state as its state
+//! machine.
 //!
-//! Owns: the state as a machine of the log, and the port's calls as calls of the store.
-//! Does not know: what is decided on the state.
-//! Invariant: events are published after the view shows what they tell of.
+//! Events are published only after the view includes their changes.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -95,7 +94,7 @@ impl Replicated {
     }
 }
 
-/// Carries leadership into the port's form, until the store or every reader is gone.
+/// Converts leadership updates for the `Store` interface, until the store or all readers are gone.
 async fn follow(mut from: watch::Receiver<crate::Leadership>, to: watch::Sender<Leadership>) {
     loop {
         let now = from.borrow_and_update().clone();
@@ -204,7 +203,7 @@ impl Store for Replicated {
     }
 }
 
-/// Ends once this manager has not led for `wait` without a break.
+/// Returns once this manager has not been the leader for `wait`.
 async fn lost_for(mut leadership: watch::Receiver<Leadership>, wait: std::time::Duration) {
     loop {
         if leadership.wait_for(|now| !now.is_leader).await.is_err() {
@@ -217,7 +216,7 @@ async fn lost_for(mut leadership: watch::Receiver<Leadership>, wait: std::time::
     }
 }
 
-/// How long a proposal under way outlives the leadership that it was made in.
+/// How long an in-flight proposal is waited for after leadership is lost.
 const LOST_WAIT: std::time::Duration = std::time::Duration::from_secs(3);
 /// Entries that a learner may lack when it is made a voter.
 const LAG_MAX: u64 = 200;

@@ -1,9 +1,7 @@
-//! Encryption at rest of one file.
+//! Encrypts files at rest, with a key derived from the manager's data key and a per-file salt.
 //!
-//! Owns: the file key derived from the manager's data key and the file's salt, and the nonces.
-//! Does not know: what is sealed.
-//! Invariant: a (salt, position) pair seals one text only. Salts are drawn anew for each use of a
-//! file, positions inside it only grow, and a file is never continued after a restart.
+//! A nonce is never reused: each use of a file gets a new salt, positions in it only grow, and a
+//! file is never appended to after a restart.
 
 use std::fmt::{self, Debug, Formatter};
 
@@ -54,7 +52,8 @@ impl FileKey {
         buffer.extend_from_slice(tag.as_ref());
     }
 
-    /// Opens in place; `None` when the bytes were not sealed with this key, position and `bound`.
+    /// Decrypts in place. Returns `None` unless the key, position and associated data `bound` all
+    /// match.
     pub(crate) fn open<'a>(
         &self,
         position: u64,
@@ -71,7 +70,7 @@ impl Debug for FileKey {
     }
 }
 
-/// A fresh salt; `None` when the system has no entropy to give.
+/// Generates a salt. Returns `None` if the system has no entropy.
 pub(crate) fn salt() -> Option<[u8; SALT_BYTES]> {
     let mut salt = [0; SALT_BYTES];
     SystemRandom::new().fill(&mut salt).ok()?;

@@ -1,9 +1,7 @@
-//! The listening side of Raft between managers.
+//! The Raft gRPC service that other managers call.
 //!
-//! Owns: the checks of who calls, and the handing of calls to openraft.
-//! Does not know: what entries mean.
-//! Invariant: nothing reaches openraft that does not come from a manager of this cluster, for
-//! this raft number, from the node that the membership names.
+//! A request only reaches openraft if it comes from a manager of this cluster, is addressed to this
+//! Raft ID, and comes from the node that the membership names.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -36,16 +34,16 @@ pub(crate) struct Server<M: Machine> {
     pub(crate) snapshots: Snapshots,
     /// Tells concurrent receptions apart.
     pub(crate) receptions: AtomicU64,
-    /// When a member last called that leads, or seeks to.
+    /// When a leader or candidate last called.
     pub(crate) heard: Arc<Mutex<Option<Instant>>>,
     pub(crate) lease: Duration,
 }
 
 impl<M: Machine> Server<M> {
-    /// The caller must be a manager, must mean this member, and must be the node that the
-    /// membership has under its number. Somebody the membership does not have is let in only
-    /// while no member leads: it may be a leader added while this member was away. To a cluster
-    /// that is well, a manager that was removed can say nothing.
+    /// The caller must be a manager, must address this member, and must be the node listed under
+    /// its Raft ID. An unknown caller is only accepted while there is no leader, since it may be a
+    /// leader that was added while this member was down. A removed manager therefore can't disturb
+    /// a healthy cluster.
     fn check(&self, caller: &Identity, route: Option<pb::Route>) -> Result<(), Status> {
         let route = route.ok_or_else(|| Status::invalid_argument("raft message lacks route"))?;
         if route.to != self.own {
@@ -117,13 +115,13 @@ impl<M: Machine> raft_server::Raft for Server<M> {
     ) -> Result<Response<Self::AppendStream>, Status> {
         let caller = manager(&request)?.clone();
         let mut messages = request.into_inner();
-        // The first message is looked at here, so that a stranger gets a plain refusal.
+        // Check the first message here, so that an unauthorized caller gets a plain error.
         let first = messages.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("no raft message"))?;
         self.check(&caller, first.route)?;
         let route = first.route;
         let all = futures::stream::once(futures::future::ready(Ok(first))).chain(messages);
-        // Input ends at the first message that cannot be taken; the leader begins a new stream.
+        // The input ends at the first invalid message, and the leader opens a new stream.
         let requests = all.scan((), move |(), message| {
             let message = message.ok().filter(|message| message.route == route);
             let taken = message.map(convert::to_append_request).transpose();

@@ -1,9 +1,7 @@
-//! Snapshot files, format 1: written, read and received in sealed pieces.
+//! Snapshot files (format 1), which are written, read and received in encrypted chunks.
 //!
-//! Owns: the file's layout and its life from temporary to current.
-//! Does not know: what the state's bytes mean, Raft, the network.
-//! Invariant: a file with a snapshot's name is whole and durable; its last piece says that it is
-//! the last, so a cut one is never taken for a shorter state.
+//! A file only gets its final name once it is complete and durable. The last chunk is marked, so a
+//! truncated file is never mistaken for a smaller state.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -27,7 +25,7 @@ pub(crate) struct Snapshots {
     kept: Arc<AtomicU64>,
 }
 
-/// A whole snapshot, open: it can be read even after its file was replaced.
+/// An open, complete snapshot. It stays readable after its file has been replaced.
 #[derive(Clone)]
 pub(crate) struct SnapshotFile {
     pub(crate) meta: SnapshotMeta,
@@ -41,7 +39,7 @@ impl Snapshots {
         Self { disk, key: Arc::new(key), kept: Arc::default() }
     }
 
-    /// For operators who want to look back; those that are too many go with the next one.
+    /// Sets how many older snapshots are kept. Excess ones are removed with the next snapshot.
     pub(crate) fn keep(&self, older: u64) {
         self.kept.store(older, Ordering::Relaxed);
     }
@@ -87,8 +85,7 @@ impl Snapshots {
         Ok(writer)
     }
 
-    /// Gives a written file its lasting name and removes those before it, but for the last few that
-    /// are to be kept.
+    /// Gives a written file its final name, and removes older snapshots beyond those retained.
     pub(crate) fn install(&self, snapshot: &SnapshotFile) -> io::Result<SnapshotFile> {
         let (term, index) = match &snapshot.meta.last_log_id {
             Some(id) => (id.leader_id.term, id.index + 1),
@@ -104,7 +101,7 @@ impl Snapshots {
         let others = self.disk.list()?.into_iter().filter(is_other).rev();
         let kept = usize::try_from(self.kept.load(Ordering::Relaxed)).unwrap_or(usize::MAX);
         for (place, other) in others.enumerate() {
-            // One that is newer would be taken for the state at the next start.
+            // A newer file would be loaded as the state at the next start.
             if place >= kept || other > name {
                 self.disk.remove(&other)?;
             }
@@ -198,7 +195,7 @@ impl SnapshotWriter {
         self.bytes
     }
 
-    /// Makes the file whole and durable; it has its temporary name still.
+    /// Completes and syncs the file, which still has its temporary name.
     pub(crate) fn finish(mut self) -> io::Result<SnapshotFile> {
         let piece = std::mem::take(&mut self.buffer);
         self.put_piece(&piece, true)?;

@@ -1,11 +1,8 @@
-//! What the store does when it may not lead, as when its disk fills up, and when its log grows.
+//! Monitors free disk space, compacts a large log, and controls whether this manager may lead.
 //!
-//! Owns: the look at free space, giving up leadership before it ends, compaction by bytes; and
-//! standing for election, which others may forbid as well.
-//! Does not know: files.
-//! Invariant: with too little space only what makes room is stored, and no leadership is sought;
-//! both come back by themselves when there is room again, with a margin, so that it does not flap.
-//! A cluster is never left without a leader for good, whatever speaks against leading.
+//! When space is low, the manager gives up leadership and only stores entries that free space. Both
+//! recover automatically, with a margin against flapping. If nobody else leads for a long time, the
+//! manager campaigns anyway, so a cluster is never left without a leader.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -25,25 +22,27 @@ use crate::raft_types::Types;
 use crate::state_machine::StateMachine;
 use crate::wal::Wal;
 
-/// Result of the check that there is room to write.
+/// Whether there is enough disk space to write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Space {
     /// There is.
     Enough,
-    /// So many bytes must be freed on the file system of `path` before proposals are taken again.
+    /// This many bytes must be freed on the file system of `path` before proposals are accepted
+    /// again.
     Low { path: PathBuf, missing_bytes: u64 },
 }
 
-/// How much room an entry must find.
+/// How much free disk space an entry requires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Room {
-    /// It is refused when space is low.
+    /// The entry is rejected when space is low.
     Plenty,
-    /// It is stored as long as the log's own files have room: what makes room is such an entry.
+    /// The entry is stored as long as the log's existing files have space. This is for entries that
+    /// free space.
     Little,
 }
 
-/// The task that keeps an eye on it.
+/// The task that does the monitoring.
 pub(crate) struct SpaceWatch<M: Machine> {
     pub(crate) raft: Raft<Types, StateMachine<M>>,
     pub(crate) disk: Arc<dyn Disk>,
@@ -51,9 +50,9 @@ pub(crate) struct SpaceWatch<M: Machine> {
     pub(crate) progress: Progress,
     pub(crate) tuning: Tuning,
     pub(crate) told: watch::Sender<Space>,
-    /// Permission for this manager to lead, regardless of the room on its disk.
+    /// Whether this manager is allowed to lead, apart from disk space.
     pub(crate) stands: watch::Receiver<bool>,
-    /// When a member last led, or sought to.
+    /// When a leader or candidate last called.
     pub(crate) heard: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -76,7 +75,7 @@ impl<M: Machine> SpaceWatch<M> {
                 self.told.send_replace(now.clone());
             }
             needed = self.is_needed(begun, needed);
-            // Somebody must store the removals that make room.
+            // Some manager has to lead, to store the removals that free space.
             let stands = now == Space::Enough && *self.stands.borrow();
             let may_lead = stands || needed || self.is_alone();
             if may_lead != elected {
@@ -98,8 +97,7 @@ impl<M: Machine> SpaceWatch<M> {
         }
     }
 
-    /// `true` if this manager is to lead though it should not: nobody else has led for long. It
-    /// stays so until somebody does.
+    /// `true` once nobody else has led for a long time, and until somebody does.
     fn is_needed(&self, begun: Instant, before: bool) -> bool {
         if self.raft.metrics().borrow_watched().state == ServerState::Leader {
             return before;
@@ -153,16 +151,16 @@ impl<M: Machine> SpaceWatch<M> {
     }
 }
 
-/// How much must be freed until space counts as enough: more than the floor, so that it does not
-/// flap.
+/// How much must be freed before space counts as enough. It aims above the floor, to avoid
+/// flapping.
 fn missing(free: u64, floor: u64, before: &Space) -> u64 {
     let enough = floor.saturating_add(floor / 4);
     let is_low = free < if *before == Space::Enough { floor } else { enough };
     if is_low { enough - free } else { 0 }
 }
 
-/// Asks the voter that has most of the log, and was heard lately, to lead; one that was `asked`
-/// before only after all others. `false` when this manager does not lead.
+/// Asks the most up-to-date reachable voter to take over. Voters that were `asked` before are tried
+/// last. Returns `false` if this manager doesn't lead.
 pub(crate) async fn give_up_leadership<M: Machine>(
     raft: &Raft<Types, StateMachine<M>>,
     tuning: Tuning,

@@ -1,8 +1,6 @@
-//! The machine as openraft wants it, and the building of its snapshots.
+//! Implements openraft's state machine and snapshot builder on top of the apply thread.
 //!
-//! Owns: the applied position and membership, and which snapshot is current.
-//! Does not know: how the machine works, how a snapshot file looks.
-//! Invariant: an entry is applied once and in order; a snapshot covers exactly what its head says.
+//! Each entry is applied once and in order, and a snapshot covers exactly what its metadata says.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,8 +59,8 @@ impl<M: Machine> StateMachine<M> {
         Arc::clone(&self.current)
     }
 
-    /// While it is set, an entry that cannot be applied stops the store but not its opening: the
-    /// node goes on with its tasks and says what is wrong.
+    /// While this is set, an entry that can't be applied halts the store but doesn't fail opening
+    /// it. The node then keeps running its tasks, and reports the problem.
     pub(crate) fn opening(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.opening)
     }
@@ -163,7 +161,7 @@ impl<M: Machine> RaftStateMachine<Types> for StateMachine<M> {
     }
 }
 
-/// Writes one view as a snapshot, beside everything else.
+/// Writes one view as a snapshot, in the background.
 pub(crate) struct Builder<M: Machine> {
     view: M::View,
     meta: SnapshotMeta,

@@ -1,9 +1,7 @@
-//! The store of one manager: opened, asked, proposed to, closed.
+//! [`RaftStore`]: wires the log, snapshots, state machine and transport into openraft, and manages
+//! their lifetime.
 //!
-//! Owns: the wiring of log, snapshots, machine, network and openraft, and their order of life.
-//! Does not know: what the state means.
-//! Invariant: a reply is given only to what a majority has on disk; when that is not known, the
-//! error says so.
+//! A proposal only succeeds once a majority has it on disk. If that is unknown, the error says so.
 
 #[cfg(test)]
 mod crash;
@@ -115,7 +113,7 @@ struct Parts<M: Machine> {
     snapshots: Snapshots,
     machine: StateMachine<M>,
     progress: Progress,
-    /// Last log entry that the state had shown before the start.
+    /// The last entry that was visible to readers before the restart.
     shown: Option<LogId>,
     network: Network,
     tuning: Tuning,
@@ -230,8 +228,8 @@ impl<M: Machine> RaftStore<M> {
         self.inner.applier.view()
     }
 
-    /// `true` if the view has everything that this manager ever showed. While it has not, only a
-    /// leader can say what the state is.
+    /// `true` if the view has everything that this manager ever served. Until then, only a leader
+    /// can answer reads.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.inner.halt.reason().is_none() && self.inner.progress.is_whole()
@@ -243,7 +241,7 @@ impl<M: Machine> RaftStore<M> {
         self.inner.leadership.clone()
     }
 
-    /// Index of the last applied entry; whoever sees an index finds it in the view.
+    /// The index of the last applied entry, which the view is guaranteed to include.
     #[must_use]
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.inner.applier.applied()
@@ -255,15 +253,14 @@ impl<M: Machine> RaftStore<M> {
         self.inner.halt.watch()
     }
 
-    /// Returns a watch that tells if there is room on the disk.
+    /// A watch on whether there is enough disk space.
     #[must_use]
     pub fn space(&self) -> watch::Receiver<Space> {
         self.inner.space.clone()
     }
 
-    /// Allows or forbids this manager to lead. One that may not lead gives up leadership, and
-    /// stands in no election until it may again, or until nobody else has done so for long. It goes
-    /// on to vote and to replicate.
+    /// Allows or forbids this manager to lead. If forbidden, it hands over leadership and doesn't
+    /// campaign, unless nobody else has led for a long time. It still votes and replicates.
     pub fn set_stands(&self, stands: bool) {
         self.inner.stands.send_if_modified(|known| std::mem::replace(known, stands) != stands);
     }
@@ -282,7 +279,7 @@ impl<M: Machine> RaftStore<M> {
         self.inner.snapshots.keep(older);
     }
 
-    /// Times that writing takes.
+    /// The latency histograms of writes.
     #[must_use]
     pub fn latencies(&self) -> &Arc<Latencies> {
         self.inner.wal.latencies()
@@ -319,8 +316,8 @@ impl<M: Machine> RaftStore<M> {
         self.propose_with(payload, Room::Plenty, None).await
     }
 
-    /// The same, with the room on the disk that the entry must find. With a `term`, the entry is
-    /// appended only while this manager leads in that term.
+    /// Like [`Self::propose`], with the disk space that the entry requires. With a `term`, the
+    /// entry is only appended while this manager leads in that term.
     ///
     /// # Errors
     /// As [`Self::propose`].
@@ -351,7 +348,7 @@ impl<M: Machine> RaftStore<M> {
                 Ok(Some(Err(ClientWriteError::ForwardToLeader(forward)))) => forward,
                 Ok(Some(Err(_))) => return Err(ProposeError::Unknown),
             };
-            // Nothing was stored: a leader is sure of itself only once a majority has answered.
+            // Nothing was stored. A leader's lease is only valid once a majority has responded.
             if forward.reason != ForwardReason::LeaseExpired {
                 return Err(ProposeError::NotLeader { leader: leader_of(&forward) });
             }
@@ -375,10 +372,8 @@ impl<M: Machine> RaftStore<M> {
         result.await.ok()
     }
 
-    /// Waits until the view here has everything that was answered anywhere before the call.
-    ///
-    /// # Errors
-    /// When this manager does not lead, or a majority cannot be reached.
+    /// Waits until the local view includes everything that was acknowledged before the call. Fails
+    /// if this manager doesn't lead, or can't reach a majority.
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
         let begun = Instant::now();
         loop {
@@ -518,7 +513,7 @@ impl<M: Machine> Parts<M> {
     }
 }
 
-/// The first metrics are published after the start: members are known from the first moment.
+/// Waits for openraft's first metrics, so that the members are known as soon as the store is open.
 async fn until_members_are_known<M: Machine>(raft: &RaftOf<M>, tuning: Tuning) {
     if raft.is_initialized().await.unwrap_or(false) {
         let known = |metrics: &openraft::RaftMetrics<Types>| {
@@ -529,8 +524,8 @@ async fn until_members_are_known<M: Machine>(raft: &RaftOf<M>, tuning: Tuning) {
     }
 }
 
-/// A copy without a record is whole once it has what a leader says is committed, and that covers
-/// the log as it was found: entries there may have been shown.
+/// Without a recorded index, a copy is caught up once it has everything that a leader reports as
+/// committed, and that covers the log found at startup. Any of those entries may have been served.
 async fn until_whole<M: Machine>(raft: RaftOf<M>, end: Option<LogId>, progress: Progress) {
     let mut metrics = raft.metrics();
     while !progress.is_whole() {

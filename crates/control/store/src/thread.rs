@@ -1,9 +1,7 @@
-//! The thread that Raft runs on.
+//! The dedicated, high-priority thread that Raft runs on.
 //!
-//! Owns: one single-threaded runtime at a raised priority, its start and its end.
-//! Does not know: what runs on it.
-//! Invariant: nothing on it blocks: files and the machine have threads of their own, so that
-//! heartbeats are answered while every core is busy.
+//! Nothing on it may block. File I/O and the state machine have their own threads, so heartbeats
+//! are answered even when every core is busy.
 
 use std::future::Future;
 use std::sync::{Mutex, PoisonError};
@@ -29,7 +27,7 @@ impl RaftThread {
         let thread = std::thread::Builder::new().name("raft".to_owned()).spawn(move || {
             raise_priority();
             runtime.block_on(until(stopped));
-            // Ends at once what is still running: openraft was shut down before.
+            // openraft has already shut down, so cancel whatever is still running.
             runtime.shutdown_background();
         })?;
         Ok(Self { handle, stop, thread: Mutex::new(Some(thread)) })

@@ -1,8 +1,6 @@
-//! `network check`: every node is asked for its paths, and what they say is judged.
+//! `network check`: asks every node to probe its paths, and diagnoses the results.
 //!
-//! Owns: whom is asked, how many at a time, how long each may take.
-//! Does not know: how a node looks at a path; the words for what is wrong.
-//! Invariant: it ends: every node has a deadline, and one that is away is said to be.
+//! Every node has a deadline, and unreachable nodes are reported, so the check always finishes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,10 +19,10 @@ use crate::options::{CHECK_LIMIT, CHECKS_AT_A_TIME};
 /// Items waiting for the reader.
 const ITEMS_MAX: usize = 256;
 
-/// Findings of a check, as they come.
+/// A stream of check results.
 pub type CheckStream = BoxStream<'static, CheckItem>;
 
-/// One finding of a check, or how far it is.
+/// A result or a progress update.
 #[derive(Clone, Debug, PartialEq)]
 pub enum CheckItem {
     /// Nodes that were asked, and that have answered.
@@ -35,13 +33,13 @@ pub enum CheckItem {
     Path(Box<CheckedPath>),
 }
 
-/// Path from a node to a peer; without a peer, the node's own part.
+/// The path from a node to a peer. Without a peer, it is about the node's own setup.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct CheckedPath {
     pub network: String,
     pub node: String,
     pub peer: String,
-    /// Of the peer's data path.
+    /// The peer's data path address.
     pub address: String,
     pub loss_percent: u32,
     pub round_trip_us: u64,
@@ -55,14 +53,12 @@ pub struct CheckedPath {
 
 type Sender = mpsc::Sender<CheckItem>;
 
-/// The reader has gone away.
+/// The reader has disconnected.
 struct ReaderGone;
 
 impl Turn {
-    /// Has the nodes look at their paths on these networks, or on all.
-    ///
-    /// # Errors
-    /// A network does not exist, or has no paths between nodes.
+    /// Checks these networks, or all of them. Fails if a network doesn't exist or has no paths
+    /// between nodes.
     pub async fn check_networks(
         &self,
         names: Vec<String>,
@@ -93,7 +89,7 @@ impl ClusterApi {
         let (tx, rx) = mpsc::channel(ITEMS_MAX);
         let api = self.clone();
         tokio::spawn(async move {
-            // Nobody is left to be told when the reader has gone away.
+            // If the reader has disconnected, there is no one to report to.
             let _ = api.check_all(&view, &networks, only_bad, &tx).await;
         });
         Ok(Box::pin(ReceiverStream::new(rx)))

@@ -8,7 +8,7 @@ use super::{ClusterApi, Turn};
 use crate::leader::fault_of_proposal;
 
 impl Turn {
-    /// Refuses a schedule that some manager could not store.
+    /// Rejects a schedule that some manager could not store.
     pub fn check_cluster_backup(&self, backup: &ClusterBackup) -> Result<(), Fault> {
         if self.view.format_level() < limits::VOLUME_SAFETY_LEVEL {
             let message = "scheduled cluster backups need all managers to be upgraded first";

@@ -1,8 +1,5 @@
-//! Containers of tasks, wherever they run.
-//!
-//! Owns: which task a user means, and the connection to its node.
-//! Does not know: what is asked of the node.
-//! Invariant: an ambiguous reference is refused, never guessed.
+//! Resolves container references to tasks, and connects to the task's node. An ambiguous reference
+//! is an error.
 
 use std::sync::Arc;
 
@@ -13,10 +10,8 @@ use types::{ErrorCode, Fault, Slot, Task, TaskState, container_id, task_of_conta
 use super::{ClusterApi, find};
 
 impl ClusterApi {
-    /// Has the node of a task open a connection, on which it answers requests about the container.
-    ///
-    /// # Errors
-    /// The task has no node yet, or its node does not come.
+    /// Asks the task's node to open a connection for requests about its container. Fails if the
+    /// task has no node yet, or the node doesn't connect.
     pub async fn connect_node(&self, view: &Snapshot, task: &Task) -> Result<TlsConn, Fault> {
         let node = task.node.ok_or_else(|| {
             let name = find::task_name(view, task);
@@ -30,21 +25,21 @@ impl ClusterApi {
     }
 }
 
-/// Finds a task by a container's name or id, for `inspect`, which tries containers before services
-/// and tasks: only what names none of them.
+/// Finds a task by container name or ID for `inspect`, which tries containers first. References
+/// that name a service or task are skipped.
 #[must_use]
 pub fn inspected<'a>(view: &'a Snapshot, text: &str) -> Option<&'a Arc<Task>> {
     let slot = || in_slot(view, text).filter(|_| view.service_by_name(text).is_none());
     by_container(view, text).or_else(slot).or_else(|| by_short_id(view, text))
 }
 
-/// The fault of a container that does not exist, in docker's words.
+/// Docker's error for a missing container.
 #[must_use]
 pub fn no_container(text: &str) -> Fault {
     Fault::new(ErrorCode::NotFound, format!("No such container: {text}"))
 }
 
-/// Its id, or its name, which ends with the task's id.
+/// Matches a container ID, or a name, which ends with the task ID.
 fn by_container<'a>(view: &'a Snapshot, text: &str) -> Option<&'a Arc<Task>> {
     let text = text.trim_start_matches('/');
     if let Some(found) = task_of_container(text).and_then(|id| view.task(id)) {
@@ -57,7 +52,7 @@ fn by_container<'a>(view: &'a Snapshot, text: &str) -> Option<&'a Arc<Task>> {
     None
 }
 
-/// The beginning of an id, as lists show it.
+/// Matches an ID prefix, as shown in lists.
 fn by_short_id<'a>(view: &'a Snapshot, text: &str) -> Option<&'a Arc<Task>> {
     if text.len() < SHORT_ID || !text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return None;
@@ -66,7 +61,7 @@ fn by_short_id<'a>(view: &'a Snapshot, text: &str) -> Option<&'a Arc<Task>> {
     begin.next().filter(|_| begin.next().is_none())
 }
 
-/// Finds the task whose container an `exec` is in: the ids of both begin alike.
+/// Finds the task of an exec, whose ID shares a prefix with its container's.
 ///
 /// # Errors
 /// There is none.

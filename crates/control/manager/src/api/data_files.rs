@@ -1,7 +1,4 @@
-//! Secrets and configs, as users change them.
-//!
-//! Owns: checks before the write. Does not know: who is given their content.
-//! Invariant: a content is stored whole or not at all.
+//! Creates, updates and removes secrets and configs.
 
 use std::sync::Arc;
 
@@ -11,7 +8,7 @@ use types::{DataId, DataKind, DataSpec, Fault};
 use super::Turn;
 
 impl Turn {
-    /// Creates a secret or config, and returns its identity.
+    /// Returns the new object's ID.
     pub async fn create_data(&self, kind: DataKind, spec: DataSpec) -> Result<DataId, Fault> {
         types::check_data(kind, &spec, self.view.format_level())?;
         let id = self.api.mint();

@@ -1,8 +1,6 @@
-//! Events of the cluster.
+//! Turns state changes into Docker's cluster events, and keeps the most recent ones for replay.
 //!
-//! Owns: what docker calls a change, who asked for it, and the last ones for whoever comes late.
-//! Does not know: events of containers; filters.
-//! Invariant: nobody waits for a reader: one that does not keep up misses events.
+//! Publishing never blocks. A reader that falls behind misses events.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,7 +16,7 @@ use types::{DataId, NetworkId, Node, NodeId, Service, ServiceId, Task, TaskId};
 
 use super::find;
 
-/// Events that are repeated for whoever asks for the past; docker's number.
+/// Events kept for replay, as in Docker.
 const KEPT_MAX: usize = 256;
 /// Events waiting for a reader.
 const WAITING_MAX: usize = 4_096;
@@ -26,12 +24,12 @@ const WAITING_MAX: usize = 4_096;
 /// Something that happened to an object of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Docker's word for the kind of object, and for what happened.
+    /// Docker's names for the object type and the action.
     pub kind: &'static str,
     pub action: &'static str,
     /// The object's.
     pub id: String,
-    /// Its name, what differs, and as `caller` the name of the caller who asked for it.
+    /// The object's name, the fields that changed, and the `caller` who made the change.
     pub attributes: BTreeMap<String, String>,
     pub at: Timestamp,
 }
@@ -39,7 +37,7 @@ pub struct Event {
 /// Events from now on.
 pub type EventStream = BoxStream<'static, Event>;
 
-/// Tasks are many: their events are told to whoever listens and are not kept.
+/// Task events are too many to keep, so they only go to current subscribers.
 const TASK: &str = "task";
 
 /// The events of one manager.
@@ -56,7 +54,7 @@ impl Default for EventLog {
 }
 
 impl EventLog {
-    /// Tells what changes until shutdown.
+    /// Publishes events until shutdown.
     pub async fn run<S: Store>(self, store: S, mut shutdown: watch::Receiver<bool>) {
         let mut changes = store.watch();
         let mut before = store.snapshot();
@@ -69,7 +67,7 @@ impl EventLog {
             let now = store.snapshot();
             match batch {
                 Batch::Closed => return,
-                // What happened in between is not known one by one.
+                // The individual changes were missed.
                 Batch::Resync => {}
                 Batch::Events(batches) => self.tell(&before, &now, &batches),
             }
@@ -81,7 +79,7 @@ impl EventLog {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the last events, and those from now on, none of which is among the first.
+    /// Returns the recent events and a stream of later ones, without overlap.
     #[must_use]
     pub fn follow(&self) -> (Vec<Event>, EventStream) {
         let kept = self.kept();
@@ -102,11 +100,11 @@ impl EventLog {
     }
 
     fn tell(&self, before: &Snapshot, now: &Snapshot, batches: &[EntryEvents]) {
-        // The last caller who asked for a change of an object; what deciders did has none.
+        // The last caller who changed each object. Changes by deciders have no caller.
         let mut touched: BTreeMap<state::Event, &str> = BTreeMap::new();
         for batch in batches {
             for event in batch.iter() {
-                // A task that was made and got a node meanwhile has one event.
+                // A task that was created and assigned within one batch gets a single event.
                 let event = match *event {
                     state::Event::Task { task, service, .. } => {
                         state::Event::Task { task, service, node: None }
@@ -144,13 +142,13 @@ impl EventLog {
                     kept.pop_front();
                 }
             }
-            // Nobody may listen.
+            // There may be no subscribers.
             let _ = self.told.send(event);
         }
     }
 }
 
-/// Two states, one after the other.
+/// Two consecutive states.
 struct Change<'a> {
     before: &'a Snapshot,
     now: &'a Snapshot,
@@ -169,7 +167,7 @@ impl Change<'_> {
         Event { kind, action, id, attributes, at: self.now.time() }
     }
 
-    /// An event for an object that came, went, or differs in what is told of it.
+    /// The event for an object that was created, removed or visibly changed.
     fn told<T>(
         &self,
         kind: &'static str,
@@ -268,7 +266,7 @@ impl Change<'_> {
     }
 }
 
-/// `name.old` and `name.new` of what differs.
+/// Returns `name.old` and `name.new` for each field that changed.
 fn differences(fields: &[(&str, String, String)]) -> Attributes {
     let changed = fields.iter().filter(|(_, old, new)| old != new);
     let both = changed.flat_map(|(name, old, new)| {

@@ -1,8 +1,7 @@
-//! Explanations: why something is as it is, what it waits for, and what would make it go.
+//! `shoal explain`: why a service, task or node is in its current state, and what would fix it.
 //!
-//! Owns: the words, in order of importance.
-//! Does not know: who decides; the reasons that stand in the state say it.
-//! Invariant: nothing is computed anew that a decider has decided: what is said is what happens.
+//! It reports the reasons that the deciders have stored instead of recomputing them, so it can't
+//! disagree with them.
 
 use std::future::ready;
 
@@ -94,7 +93,8 @@ impl Turn {
 const WORDS_MAX: u64 = 5;
 const WORDS_WAIT: Millis = Millis::from_secs(3);
 
-/// Of several constraints those that no node fits, which is more than that none fits all.
+/// The constraints that no node satisfies individually, which says more than that no node satisfies
+/// them all.
 fn impossible(view: &Snapshot, service: &Service) -> Option<String> {
     let constraints = &service.spec.task.placement.constraints;
     let is_impossible = |text: &&String| match Constraint::parse(text) {

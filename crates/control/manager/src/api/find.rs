@@ -1,7 +1,5 @@
-//! Finding objects by what users type, and filtering lists.
-//!
-//! Owns: the order exact id, exact name, unique id prefix; and the words when that fails.
-//! Invariant: an ambiguous reference is refused, never guessed.
+//! Resolves user references to objects: by exact ID, then exact name, then unique ID prefix. An
+//! ambiguous reference is an error.
 
 use std::sync::Arc;
 
@@ -26,7 +24,7 @@ pub fn node<'a>(view: &'a Snapshot, text: &str) -> Result<&'a Arc<Node>, Fault> 
     if let Some(found) = text.parse().ok().and_then(|id| view.node(id)) {
         return Ok(found);
     }
-    // A node chooses its own host name, and must not be able to stand in for another's short ID.
+    // A node chooses its own host name, and must not be able to shadow another node's short ID.
     let is_short_id = |node: &Node| text.len() >= SHORT_ID_MIN && has_prefix(&node.id, text);
     let named: Vec<_> =
         view.nodes().filter(|node| node.hostname() == text || is_short_id(node)).collect();
@@ -75,7 +73,7 @@ pub fn any_prefix(prefixes: &[String], text: &str) -> bool {
     prefixes.is_empty() || prefixes.iter().any(|prefix| text.starts_with(prefix.as_str()))
 }
 
-/// The task that a slot is about, by its name: `web.1`, or `web.NODE` with the node's name or id.
+/// Finds a slot's current task by name: `web.1`, or `web.NODE` with a node name or ID.
 pub fn task_by_name<'a>(view: &'a Snapshot, text: &str) -> Option<&'a Arc<Task>> {
     let (service, slot) = text.rsplit_once('.')?;
     let service = view.service_by_name(service)?;

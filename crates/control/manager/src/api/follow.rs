@@ -1,9 +1,7 @@
-//! Logs that are followed: of tasks that start later, and on where a node's part broke off.
+//! Follows service logs across new tasks and node reconnects.
 //!
-//! Owns: which tasks a follower has been given, and asking the nodes for those that come and for
-//! those whose node was away.
-//! Does not know: how lines get here. Invariant: a task is asked for when it has a container and
-//! its node a session; with another session it is asked for again, from where it was.
+//! A task's logs are requested once it has a container and its node has a session. After a
+//! reconnect they are requested again, from the last position.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,24 +16,23 @@ use super::logs::{LogItem, LogRequest, Progress, Sender, Targets};
 use crate::dispatcher::Sessions;
 use crate::leader::not_leader;
 
-/// Between two looks at the tasks there are.
+/// How often to look for new tasks.
 const LOOK_PERIOD: Millis = Millis(100);
-/// After so long the reader is told of a node that is away: a daemon that is restarted is back
-/// sooner.
+/// The reader is warned about an unreachable node after this long. A daemon restart takes less.
 const AWAY_MAX: Millis = Millis::from_secs(10);
 
-/// One reader that follows.
+/// One reader that follows logs.
 pub(super) struct Follower {
     api: ClusterApi,
     targets: Targets,
     request: LogRequest,
     tx: Sender,
-    /// Tasks that there were at the beginning: how much of the past is wanted was said of them.
+    /// The tasks that existed at the start. The request's limits on past lines apply to them.
     first: BTreeSet<TaskId>,
     given: BTreeSet<TaskId>,
     progress: Progress,
     open: Vec<OpenSubscription>,
-    /// Nodes without a session, and since when; `None`: the reader was told.
+    /// Nodes without a session, and since when. `None` once the reader has been warned.
     away: BTreeMap<NodeId, Option<Millis>>,
 }
 
@@ -53,12 +50,12 @@ impl Follower {
         Self { api, targets, request, tx, first, given, progress, open, away: BTreeMap::new() }
     }
 
-    /// Runs until the reader is gone, or nothing can come any more.
+    /// Runs until the reader disconnects, or no more lines can arrive.
     pub(super) async fn run(mut self) {
         let mut seen = None;
         loop {
             if !self.api.is_led_here() {
-                // The nodes speak to another manager from now on, and so should whoever reads.
+                // The nodes now talk to another manager, and so should the reader.
                 let _ = self.tx.send(Err(not_leader(None))).await;
                 break;
             }
@@ -85,7 +82,7 @@ impl Follower {
         }
     }
 
-    /// A node forgets with its session what it was asked for.
+    /// A node forgets its subscriptions when its session ends.
     fn give_up(&mut self, there: &Sessions) {
         for open in &mut self.open {
             let waits = self.api.broker.waiting(open.id);
@@ -122,7 +119,7 @@ impl Follower {
                 self.ask(view, there, tasks, &request).await;
             }
         }
-        // What is removed will not come back.
+        // Removed tasks never come back.
         self.given.retain(|id| view.task(*id).is_some());
         self.progress.places().retain(|id, _| view.task(*id).is_some());
     }
@@ -137,7 +134,7 @@ impl Follower {
         self.progress.asked += 1;
         self.given.extend(&tasks);
         let now_ns = self.api.clock.now().0.saturating_mul(NANOS_PER_MILLI);
-        // Who wants only the end of a log does not want the rest of it after a break.
+        // A reader that asked for the tail doesn't want the whole log after a reconnect.
         let begins = request
             .tail
             .map_or(LogPosition::default(), |_| LogPosition::at(self.progress.asked, now_ns));
@@ -155,7 +152,7 @@ impl Follower {
         self.open.push(OpenSubscription { id, tasks: by_node });
     }
 
-    /// Says once that a node has been away for long: its part comes when it is back.
+    /// Warns once that a node has been unreachable for a while. Its lines follow when it returns.
     fn tell_of(&mut self, view: &Snapshot, away: BTreeSet<NodeId>) {
         let now = self.api.clock.monotonic();
         self.away.retain(|node, _| away.contains(node));

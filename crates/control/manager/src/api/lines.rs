@@ -1,8 +1,6 @@
-//! Long lines of a log, put together from the pieces in which nodes keep them.
+//! Reassembles long log lines from the chunks that nodes store.
 //!
-//! Owns: what is there of lines that have not ended. Does not know: who reads them.
-//! Invariant: a piece waits for the rest of its line for a moment only, and never for more than a
-//! bound of bytes.
+//! A partial line is only buffered briefly, and only up to a size limit.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,14 +11,15 @@ use types::{Fault, TaskId};
 
 use super::logs::{LogItem, LogStream, TaskLine};
 
-/// Bytes of a line that are kept back; docker's own readers take a line of any length.
+/// Bytes of a line that are kept back; Docker's own readers take a line of any length.
 const LINE_BYTES_MAX: usize = 1024 * 1024;
-/// Of all lines together: many tasks may write long ones.
+/// The limit for all partial lines together, since many tasks may write long ones.
 const ALL_BYTES_MAX: usize = 16 * LINE_BYTES_MAX;
-/// Pieces of a line come at once. What does not end by then is no line, such as a question.
+/// The chunks of a line arrive together. Anything still unfinished after this long, such as a
+/// prompt, is passed on.
 const REST_MAX: Millis = Millis::from_secs(1);
 
-/// Each line whole.
+/// Returns the stream with each line reassembled.
 pub(super) fn joined(
     items: LogStream,
     clock: AnyClock,

@@ -1,8 +1,7 @@
-//! Logs of tasks, from all their nodes at once.
+//! Collects task logs from all their nodes at once, through subscriptions.
 //!
-//! Owns: subscriptions, and carrying the nodes' lines to whoever asked.
-//! Does not know: log files. Invariant: a reader that does not keep up slows its nodes down and
-//! nobody else; one that goes away ends its subscription.
+//! A slow reader only slows down its own nodes' streams. A reader that disconnects ends its
+//! subscription.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -27,10 +26,10 @@ const ITEMS_MAX: usize = 256;
 /// How long a node may be silent before its part is given up, when the logs are not followed.
 const SILENCE_MAX: Millis = Millis::from_secs(10);
 
-/// Logs of tasks as they come. It ends with a fault when the leader changes.
+/// A stream of task logs. It ends with a fault when the leader changes.
 pub type LogStream = BoxStream<'static, Result<LogItem, Fault>>;
 
-/// One line, or a word about lines that are missing.
+/// A line, or a warning about missing lines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogItem {
     Line(TaskLine),
@@ -65,7 +64,7 @@ pub struct LogRequest {
 
 pub(super) type Sender = mpsc::Sender<Result<LogItem, Fault>>;
 
-/// Where the nodes' lines go.
+/// Routes the lines that nodes publish to their readers.
 #[derive(Clone, Default)]
 pub struct LogBroker {
     readers: Arc<Mutex<BTreeMap<Id, Reader>>>,
@@ -76,7 +75,7 @@ struct Reader {
     /// Nodes that have not said that they are done.
     waiting: BTreeSet<NodeId>,
     names: Arc<BTreeMap<TaskId, Names>>,
-    /// Of one that follows.
+    /// Set if the reader follows the logs.
     progress: Option<Progress>,
 }
 

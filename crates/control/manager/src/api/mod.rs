@@ -1,9 +1,6 @@
-//! The cluster, as its users see and change it.
+//! The cluster API as typed Rust calls, independent of HTTP and gRPC.
 //!
-//! Owns: the typed calls of a manager. An object's spec goes in, its identity comes out; reasons,
-//! logs and checks come as values.
-//! Does not know: JSON, HTTP, the gRPC of the first release, or which way a request came.
-//! Invariant: what is answered as done is replicated.
+//! A write only succeeds once it is replicated.
 
 mod checks;
 mod cluster_backup;
@@ -49,7 +46,7 @@ pub use survivors::fingerprint;
 
 pub use ::volumes::JobRequest;
 
-/// The cluster through one manager. Clones share everything.
+/// The cluster API of one manager. Clones share their state.
 #[derive(Clone)]
 pub struct ClusterApi {
     pub(crate) store: AnyStore,
@@ -58,12 +55,12 @@ pub struct ClusterApi {
     leader: Leader,
     pub(crate) dispatcher: DispatcherHandle,
     broker: LogBroker,
-    /// Faults of this manager that it has found by itself.
+    /// Problems that this manager has detected locally.
     conditions: watch::Receiver<Vec<Condition>>,
     events: EventLog,
 }
 
-/// One request's turn at the cluster.
+/// One API request, with its caller and the snapshot it is answered from.
 pub struct Turn {
     pub api: ClusterApi,
     /// The state that the request is answered from.
@@ -72,9 +69,10 @@ pub struct Turn {
     older: Option<Arc<dyn OlderLeader>>,
 }
 
-/// Leader of a release that takes changes, and questions to the nodes, only in its own form.
+/// A leader of the first release, which only accepts writes and node queries through its own gRPC
+/// API.
 pub trait OlderLeader: Send + Sync {
-    /// Has the leader make the changes; the identity is that of an object that it has created.
+    /// Asks the leader to make the changes. Returns the ID of an object that it created.
     fn write(&self, changes: Vec<Change>) -> BoxFuture<'_, Result<Option<Id>, Fault>>;
 
     fn logs(&self, request: LogRequest) -> BoxFuture<'_, Result<LogStream, Fault>>;
@@ -86,7 +84,7 @@ pub trait OlderLeader: Send + Sync {
     ) -> BoxFuture<'_, Result<CheckStream, Fault>>;
 }
 
-/// How current an answer is.
+/// How up to date a read is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Freshness {
     /// The leader answers, and a quorum has confirmed that it leads.
@@ -113,7 +111,7 @@ impl ClusterApi {
         Ok(Self { store, clock, ids, leader, dispatcher, broker, conditions, events })
     }
 
-    /// Events of the cluster; whoever runs the manager keeps them going.
+    /// The cluster's event log. The code that starts the manager must run it.
     #[must_use]
     pub fn events(&self) -> &EventLog {
         &self.events
@@ -130,7 +128,7 @@ impl ClusterApi {
         self.store.snapshot()
     }
 
-    /// Times that this manager's work takes.
+    /// This manager's latency histograms.
     #[must_use]
     pub fn latencies(&self) -> Arc<Latencies> {
         self.store.latencies()
@@ -142,7 +140,7 @@ impl ClusterApi {
         self.store.leadership().borrow().is_leader
     }
 
-    /// `true` if this manager's copy has everything that it ever showed.
+    /// `true` if this manager's copy has everything that it ever served.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.store.is_whole()
@@ -157,10 +155,8 @@ impl ClusterApi {
         self.ids.lock().unwrap_or_else(PoisonError::into_inner).mint()
     }
 
-    /// Returns the state for an answer: confirmed by a quorum on the leader, else as it is here.
-    ///
-    /// # Errors
-    /// This manager's copy is not complete, and it does not lead.
+    /// Returns the state for a read: confirmed by a quorum on the leader, otherwise the local copy.
+    /// Fails on a follower that has not caught up.
     pub async fn read(&self) -> Result<(Snapshot, Freshness), Fault> {
         let leads = self.is_led_here();
         let confirmed = leads && self.store.read_barrier().await.is_ok();
@@ -170,11 +166,11 @@ impl ClusterApi {
         }
         let view = self.store.snapshot();
         let behind = if confirmed { Millis::ZERO } else { self.clock.now().since(view.time()) };
-        // Whoever does not lead answers only when the leader cannot be reached.
+        // A follower only answers if the leader can't be reached.
         Ok((view, Freshness { leader_known: leads, behind }))
     }
 
-    /// A turn of `caller` with this state.
+    /// Starts a request by `caller` on this snapshot.
     #[must_use]
     pub fn turn(&self, view: Snapshot, caller: Caller) -> Turn {
         Turn { api: self.clone(), view, caller, older: None }
@@ -182,14 +178,14 @@ impl ClusterApi {
 }
 
 impl Turn {
-    /// The same, with a leader of an older release, who makes the changes and asks the nodes.
+    /// Sends writes and node queries through a leader of the first release.
     #[must_use]
     pub fn through(self, older: Arc<dyn OlderLeader>) -> Self {
         Self { older: Some(older), ..self }
     }
 
-    /// Proposes one change of a user and waits until it is applied. The identity is that of a new
-    /// object, when an older leader has chosen another one.
+    /// Proposes a user's change and waits until it is applied. Returns the new object's ID if a
+    /// legacy leader chose a different one.
     async fn write(&self, changes: Vec<Change>) -> Result<Option<Id>, Fault> {
         if let Some(older) = &self.older {
             return older.write(changes).await;
@@ -208,5 +204,5 @@ impl Turn {
     }
 }
 
-/// Level of the format from which on the log names callers.
+/// The first format level whose log records callers.
 const CALLER_LEVEL: u32 = 3;

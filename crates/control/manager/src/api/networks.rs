@@ -1,8 +1,6 @@
-//! Networks of the cluster, as users see and change them.
+//! Creates, removes and prunes cluster networks, and lists the nodes on them.
 //!
-//! Owns: checks against nodes and other networks before the write, and who is on a network.
-//! Does not know: networks that a single node has for itself; how addresses are given out.
-//! Invariant: a subnet that a node has a route to is refused with that route and that node.
+//! A subnet that collides with a host route is rejected, naming the route and the node.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -23,7 +21,7 @@ use super::{ClusterApi, Turn};
 pub struct NetworkPeer {
     pub node: NodeId,
     pub name: String,
-    /// Source address of its packets; before it has told it, where the managers see the node.
+    /// Its data path address, or the address that the managers see until it has reported one.
     pub address: String,
     pub tasks: u32,
     pub problems: Vec<String>,
@@ -32,7 +30,7 @@ pub struct NetworkPeer {
 }
 
 impl Turn {
-    /// Creates a network, and returns its identity.
+    /// Returns the new network's ID.
     pub async fn create_network(&self, spec: NetworkSpec) -> Result<NetworkId, Fault> {
         types::check_network_spec(&spec)?;
         check_routes(&self.view, &spec)?;
@@ -58,8 +56,8 @@ impl Turn {
         }
     }
 
-    /// Removes unused networks, and returns their names. Each is removed by itself: one that comes
-    /// into use meanwhile stays, and the others go.
+    /// Removes unused networks and returns their names. Each is removed separately, so one that
+    /// comes into use meanwhile doesn't block the others.
     pub async fn prune_networks(&self, filter: &PruneFilter) -> Result<Vec<String>, Fault> {
         let mut names = Vec::new();
         for network in self.view.networks().filter(|one| is_pruned(&self.view, filter, one)) {
@@ -74,7 +72,7 @@ impl Turn {
 }
 
 impl ClusterApi {
-    /// The nodes that take part, with the faults of their paths; only a leader knows those.
+    /// The nodes on a network, with their path problems. Only the leader knows those.
     #[must_use]
     pub fn peers(&self, view: &Snapshot, network: &Network) -> Vec<NetworkPeer> {
         let mut peers = peers(view, network);
@@ -90,18 +88,18 @@ impl ClusterApi {
     }
 }
 
-/// Only tasks are on it whose service is gone: `docker stack rm` removes both at once.
+/// `true` if only tasks of removed services use the network, as after `docker stack rm`.
 fn is_being_left(view: &Snapshot, network: NetworkId) -> bool {
     view.services_on_network(network).next().is_none()
         && view.guests_on_network(network).next().is_none()
         && view.tasks_on_network(network).all(|task| view.service(task.service).is_none())
 }
 
-/// How long a removal waits for such tasks: for a usual grace, and its margin.
+/// How long a removal waits for such tasks: the usual stop grace period plus a margin.
 const LEAVING_MAX: Millis = Millis::from_secs(20);
 const LEAVING_PERIOD: Millis = Millis(50);
 
-/// Packets for a node's own neighbours must not end in a network of the cluster.
+/// Rejects subnets that would capture traffic for a node's own neighbours.
 fn check_routes(view: &Snapshot, spec: &NetworkSpec) -> Result<(), Fault> {
     for net in spec.ipam.iter().filter_map(|pool| pool.subnet) {
         if let Some((route, node)) = colliding_route(view, net) {
@@ -127,7 +125,7 @@ fn is_pruned(view: &Snapshot, filter: &PruneFilter, network: &Network) -> bool {
         && filter.takes(&network.spec.labels, network.meta.created)
 }
 
-/// Of the ingress network every node is one, for each publishes its ports.
+/// Every node is on the ingress network, since each publishes its ports.
 fn peers(view: &Snapshot, network: &Network) -> Vec<NetworkPeer> {
     let peer = |id: NodeId, tasks: u32| {
         let node = view.node(id)?;
@@ -152,13 +150,13 @@ fn peers(view: &Snapshot, network: &Network) -> Vec<NetworkPeer> {
     view.nodes().filter_map(|node| peer(node.id, tasks(node))).collect()
 }
 
-/// Where its packets come from; before it has said so, where the managers see it.
+/// The node's data path address, or the address that the managers see until it has reported one.
 pub fn data_path_address(node: &Node) -> String {
     let address = node.description.data_path.address;
     address.map_or_else(|| node.status.address.clone(), |address| address.to_string())
 }
 
-/// Addresses as docker writes them: with the prefix length of their subnet.
+/// Addresses as Docker writes them: with the prefix length of their subnet.
 #[must_use]
 pub fn with_prefix(network: &Network, one: &Attachment) -> Vec<String> {
     let prefixed = |address: IpAddr| match network.subnet_of(address) {

@@ -1,6 +1,4 @@
-//! Connections to nodes, for questions about a node as a whole.
-//!
-//! Owns: asking for one. Does not know: the questions.
+//! Opens a connection to a node for requests about the node as a whole.
 
 use pki::TlsConn;
 use types::NodeId;
@@ -8,10 +6,8 @@ use types::NodeId;
 use super::ClusterApi;
 
 impl ClusterApi {
-    /// Has a node open a connection, on which it answers the leader's requests.
-    ///
-    /// # Errors
-    /// In words: why there is none.
+    /// Asks a node to open a connection for the leader's requests. The error is a message for the
+    /// user.
     pub async fn call_node(&self, node: NodeId) -> Result<TlsConn, &'static str> {
         self.dispatcher.call(self.mint(), node).await
     }

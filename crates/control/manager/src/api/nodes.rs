@@ -1,8 +1,7 @@
-//! Nodes, as users see and change them.
+//! Updates, promotes, demotes and removes nodes.
 //!
-//! Owns: updates, promotion, demotion and removal, and the facts besides a node's record.
-//! Does not know: how a demotion is carried out; the membership loop does.
-//! Invariant: what would cost the quorum is refused here, before anything is stored.
+//! A change that would lose the quorum is rejected before anything is stored. The membership loop
+//! carries out role changes.
 
 use base::Timestamp;
 use interfaces::Clock;
@@ -25,7 +24,7 @@ impl Turn {
             cluster::check_demotion(view, node, &store.members())?;
         }
         self.write(vec![Change::UpdateNode { id, expect, spec }]).await?;
-        // Whoever asked may remove the node next, or switch it off.
+        // Wait, because the caller may remove the node or turn it off next.
         if demoted.is_some() && !until_let_go(store, &self.api.clock, id).await {
             let message = "the node is to be a worker, but the managers have not let it go yet";
             return Err(Fault::new(ErrorCode::TimedOut, message));
@@ -59,7 +58,7 @@ impl ClusterApi {
         let member = members.iter().find(|member| Some(member.raft_id) == raft_id);
         NodeFacts {
             leader: raft_id.is_some() && raft_id == leader,
-            // One that does not vote yet is no manager to count on, wherever it is.
+            // A learner can't be counted on as a manager, even if it is reachable.
             reachable: member
                 .filter(|member| member.voter)
                 .map(|member| member.raft_id == self.store.raft_id() || member.reachable),
@@ -74,19 +73,19 @@ impl ClusterApi {
 #[derive(Clone, Debug)]
 pub struct NodeFacts {
     pub leader: bool,
-    /// Of managers only.
+    /// Only for managers.
     pub reachable: Option<bool>,
     pub conditions: Vec<Condition>,
     pub tls_status: &'static str,
     pub tasks: u64,
 }
 
-/// How a node's certificate stands, in docker's words where docker has one.
+/// The status of a node's certificate, in Docker's terms where it has one.
 fn tls_status(view: &Snapshot, node: &Node, now: Timestamp) -> &'static str {
     match node.certificate_expires {
         Timestamp::ZERO => "Unknown",
         expires if expires <= now => "Expired",
-        // It is for another role than the node is to have.
+        // The certificate is for a different role than the desired one.
         _ if node.role != node.spec.role => "Needs Rotation",
         _ if view.cluster().is_some_and(|cluster| cluster.is_mistrusted_by(node)) => {
             "Needs Rotation"

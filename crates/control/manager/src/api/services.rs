@@ -1,8 +1,6 @@
-//! Services, as users change them.
+//! Creates, updates, rolls back and removes services, and counts their tasks.
 //!
-//! Owns: checks before the write, and counts of tasks.
-//! Does not know: what becomes of a service; the orchestrator does.
-//! Invariant: the store refuses what changed meanwhile; nothing here retries for the user.
+//! The store rejects an update based on a stale version. Retrying is up to the user.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +15,7 @@ use types::{
 use super::{Turn, find};
 
 impl Turn {
-    /// Creates a service, and returns its identity.
+    /// Returns the new service's ID.
     pub async fn create_service(&self, spec: ServiceSpec) -> Result<ServiceId, Fault> {
         let spec = checked(&self.view, spec)?;
         let id = self.api.mint();
@@ -36,7 +34,7 @@ impl Turn {
         let known = self.view.service(id);
         known.map_or(Ok(()), |known| self.view.check_scaling(known, &spec))?;
         if let Some(known) = known.filter(|_| spec.task.container.registry_auth.0.is_empty()) {
-            // It is never shown, so nobody can send it back.
+            // The credentials are never returned, so a client can't send them back.
             spec.task.container.registry_auth.clone_from(&known.spec.task.container.registry_auth);
         }
         self.write(vec![Change::UpdateService { id, expect, spec: Arc::new(spec) }]).await.map(drop)
@@ -73,7 +71,7 @@ impl Turn {
         self.write(vec![Change::RemoveService(id)]).await.map(drop)
     }
 
-    /// Reports of nodes that keep services from being reached.
+    /// The node reports that keep services from being reached.
     #[must_use]
     pub fn hindrances(&self) -> Hindrances<'_> {
         Hindrances::new(&self.view, self.api.dispatcher.bad_paths())
@@ -100,7 +98,7 @@ fn checked(view: &Snapshot, spec: ServiceSpec) -> Result<ServiceSpec, Fault> {
     Ok(spec)
 }
 
-/// Networks are named by people and stored by identity, so that a name may be used again.
+/// Networks are stored by ID, so that their names can be reused.
 fn resolve_networks(view: &Snapshot, spec: &mut ServiceSpec) -> Result<(), Fault> {
     let mut seen = Vec::new();
     for attached in &mut spec.task.networks {
@@ -150,7 +148,7 @@ fn check_own_ports(view: &Snapshot, spec: &ServiceSpec) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Tasks that run, and how many should.
+/// The number of running tasks, and the desired number.
 pub fn counts(view: &Snapshot, service: &Service) -> (u64, u64) {
     let (mut running, mut active) = (0, 0);
     for task in view.tasks_of_service(service.id) {
@@ -190,7 +188,7 @@ pub fn completed(view: &Snapshot, service: &Service) -> u64 {
     there.max(run.completed)
 }
 
-/// A task counts as running only where its node was heard of.
+/// A task only counts as running if its node is reachable.
 fn runs(view: &Snapshot, task: &Task) -> bool {
     let node = view.node_of(task);
     task.desired == TaskState::Running

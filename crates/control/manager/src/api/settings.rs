@@ -1,6 +1,5 @@
-//! The cluster's settings, join tokens and keys.
-//!
-//! Owns: reading and changing them. Invariant: the CA's key never leaves the managers.
+//! Reads and changes the cluster's settings, join tokens and keys. The CA key never leaves the
+//! managers.
 
 use std::str::FromStr;
 
@@ -55,7 +54,7 @@ impl Turn {
         self.write(vec![Change::SetJoinTokens { worker, manager }]).await.map(drop)
     }
 
-    /// Replaces the key of locked managers. Where they are not locked there is nothing to change.
+    /// Replaces the unlock key. Does nothing if autolock is off.
     pub async fn rotate_unlock_key(&self) -> Result<(), Fault> {
         if settings_of(&self.api.snapshot())?.spec.autolock {
             self.write(vec![Change::SetUnlockKey(fresh_unlock_key()?)]).await?;
@@ -63,8 +62,8 @@ impl Turn {
         Ok(())
     }
 
-    /// Changes the keys of encrypted networks. The next change waits for the last one, because only
-    /// two generations have ports.
+    /// Starts a WireGuard key rotation. The previous one must have finished, because only two
+    /// generations have ports.
     pub async fn rotate_network_key(&self) -> Result<(), Fault> {
         let (view, _) = self.api.read().await?;
         let expect = settings_of(&view)?.network_key_generation;
@@ -129,17 +128,17 @@ pub fn settings_of(view: &Snapshot) -> Result<&Cluster, Fault> {
     view.cluster().map(|cluster| &**cluster).ok_or_else(missing)
 }
 
-/// A key for managers that are to be locked.
+/// Generates an autolock key.
 ///
 /// # Errors
-/// When the system has no entropy to give.
+/// When the system has no entropy.
 pub fn fresh_unlock_key() -> Result<String, Fault> {
     let key = UnlockKey::generate();
     let key = key.ok_or_else(|| Fault::new(ErrorCode::Internal, "no unlock key could be drawn"))?;
     Ok(key.text().to_string())
 }
 
-/// Managers that are to be locked need a key, others none.
+/// The change that adds or removes the unlock key when autolock is toggled.
 fn lock_change(autolock: bool, known: &str) -> Result<Option<Change>, Fault> {
     Ok(match (autolock, known.is_empty()) {
         (true, true) => Some(Change::SetUnlockKey(fresh_unlock_key()?)),

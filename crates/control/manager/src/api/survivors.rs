@@ -1,7 +1,6 @@
-//! Tasks that a restore has left unknown, as users list, adopt and remove them.
+//! Lists, adopts and removes the tasks that nodes run but a restored backup doesn't contain.
 //!
-//! Owns: the service that is made of such tasks. Does not know: how nodes keep them.
-//! Invariant: none of them ends unless a user says so.
+//! Such a task is never stopped unless a user asks for it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +27,7 @@ pub fn fingerprint(tasks: &[Survivor]) -> String {
 }
 
 impl Turn {
-    /// Each with the reason why its service has not adopted it.
+    /// Lists the unknown tasks, each with the reason why its service has not adopted it.
     #[must_use]
     pub fn unknown_tasks(&self) -> Vec<(Survivor, String)> {
         let reported = self.api.dispatcher.survivors.borrow().clone();

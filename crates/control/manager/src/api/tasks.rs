@@ -1,13 +1,9 @@
-//! Tasks, as users see them.
-//!
-//! Owns: why a task waits, and whether it is as its service asks for now.
-//! Invariant: a task that waits shows its service's reason.
+//! Derived task information for API responses: why a task is waiting, and whether it is up to date.
 
 use state::{Author, Snapshot};
 use types::{Task, TaskState};
 
-/// Returns why a task waits: its service's reason, in the words of whoever it waits for. Before it
-/// is admitted that is the network, after that a place.
+/// Why a task is waiting: the allocator's reason while it is New, and the scheduler's after that.
 #[must_use]
 pub fn waits_for(view: &Snapshot, task: &Task) -> String {
     let decider = match task.status.state {
@@ -19,7 +15,7 @@ pub fn waits_for(view: &Snapshot, task: &Task) -> String {
     own.next().map_or_else(String::new, |reason| reason.message.clone())
 }
 
-/// `true` if the task is as its service asks for now; one of an older revision can be, too.
+/// `true` if the task matches its service's spec. A task of an older revision can, too.
 #[must_use]
 pub fn is_up_to_date(view: &Snapshot, task: &Task) -> bool {
     let Some(service) = view.service(task.service) else { return false };

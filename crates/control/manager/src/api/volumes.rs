@@ -1,7 +1,7 @@
-//! Volumes of the cluster, as users see and change them.
+//! Lists cluster volumes, and runs the move, start, backup and restore commands.
 //!
-//! Owns: the list, and commands: each writes a wish into the record and waits for its end.
-//! Does not know: the steps in between. Invariant: a wish outlives its caller and this leader.
+//! A command writes its request into the volume's record and waits for the result, so it continues
+//! even if the caller disconnects or the leader changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +19,13 @@ use volumes::{Input, JobRefusal, JobRequest};
 
 use super::{ClusterApi, Turn};
 
-/// Terabytes over a slow line.
+/// Long enough for terabytes over a slow link.
 const WORK_MAX: Duration = Duration::from_secs(24 * 3_600);
 /// For a lease to run out, or a task to start.
 const START_MAX: Duration = Duration::from_secs(90);
 /// The decider writes the same record, a few times a second at most.
 const TRIES_MAX: usize = 10;
-/// A lost leadership is no event of the store.
+/// Polling is needed because losing leadership emits no store event.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
 
 fn refusal(message: String) -> Fault {
@@ -56,7 +56,7 @@ impl ClusterApi {
         })
     }
 
-    /// All named volumes of all nodes, with the home's report of those that have a record.
+    /// All named volumes of all nodes. Those with a record include the primary's report.
     #[must_use]
     pub fn volumes(&self) -> Vec<(ClusterVolume, Option<ReplicaReport>)> {
         self.with_volumes(|input| {
@@ -130,7 +130,8 @@ impl Turn {
         })
     }
 
-    /// Moves a volume with all that share a task with it. Its present node calls a move off.
+    /// Moves a volume, with all volumes that share a task with it. Naming its current node cancels
+    /// a move.
     pub async fn move_volume(&self, name: &str, node: &Node) -> Result<String, Fault> {
         let host = node.hostname();
         self.edit(name, |input, volume| {
@@ -185,7 +186,7 @@ impl Turn {
         Ok([lines, warnings].concat().join("\n"))
     }
 
-    /// Exchanges a volume's data with kept data, on the node that has that.
+    /// Swaps a volume's data with a retained volume, on the node that has it.
     pub async fn use_volume(&self, kept: &str, is_alone: bool) -> Result<String, Fault> {
         let node = self.api.with_volumes(|input| {
             input

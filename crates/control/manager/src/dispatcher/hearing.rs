@@ -1,8 +1,7 @@
-//! What nodes say: heartbeats with their clocks and conditions, and what tasks they have.
+//! Handles what nodes send: heartbeats with clocks and conditions, task reports and inventories.
 //!
-//! Owns: turning messages of a session into statuses that wait to be stored.
-//! Does not know: when they are stored. Invariant: nothing here reads the store: a heartbeat is
-//! judged by the dispatcher's own copy of the state, which each batch of changes renews.
+//! Nothing here reads the store. Heartbeats are evaluated against the dispatcher's own snapshot,
+//! which is refreshed with each batch of changes.
 
 use std::collections::BTreeSet;
 
@@ -28,7 +27,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
         self.set_status(node, NodeState::Ready, "");
         if self.managers.contains(&node) {
-            // Its clock counts for the others: what was thought of them may be wrong.
+            // Its clock affects the median, so the verdicts on the others may change.
             for other in self.connected_managers() {
                 self.set_status(other, NodeState::Ready, "");
             }
@@ -111,11 +110,11 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.flush_soon();
     }
 
-    /// With the managers' time: they compare it with theirs, and the node's clock may be wrong.
+    /// Converts a status to the managers' time, since the node's clock may be wrong.
     fn dated(&self, node: NodeId, task: TaskId, status: TaskStatus) -> TaskStatus {
         let known = self.view.task(task).map(|task| &task.status);
         let now = self.clock.now();
-        // Said again, perhaps after the clock was read anew: that is no news.
+        // A repeated status is not a change, even if the clock offset was measured again.
         let at = match known.filter(|known| known.state == status.state) {
             Some(known) => known.at.min(now),
             None => self.clocks.date(node, status.at, now),
@@ -123,8 +122,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         TaskStatus { at, ..status }
     }
 
-    /// Reports tasks as lost that the node once accepted and no longer has: it will never report
-    /// about them again.
+    /// Marks tasks as lost if the node once accepted them but no longer has them, because it will
+    /// never report on them again.
     fn take_inventory(&mut self, node: NodeId, named: &BTreeSet<TaskId>) {
         let lost = lost_tasks(&self.view, node, named, self.clock.now());
         let is_whole = lost.is_empty();
@@ -135,7 +134,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         if let Some(session) = self.sessions.get_mut(&node) {
             session.inventory = match is_whole {
                 true => super::session::Inventory::Settled,
-                // Its tasks are told once nobody wants the lost ones to run.
+                // Its assignments are only sent once the lost tasks have been stored as ended.
                 false => super::session::Inventory::Storing,
             };
         }
@@ -151,7 +150,7 @@ fn data_path_behind() -> Condition {
     Condition::new(ConditionCode::DataPathBehind, message)
 }
 
-/// Conditions that the managers judge, not the node itself.
+/// Conditions that the managers determine, not the node.
 const OF_MANAGERS: [ConditionCode; 3] =
     [ConditionCode::ClockOff, ConditionCode::DataPathBehind, ConditionCode::PeerPath];
 

@@ -1,8 +1,7 @@
-//! The dispatcher's messages, made of the snapshot.
+//! Builds the messages that the dispatcher sends to nodes.
 //!
-//! Owns: assignments, directives and subscriptions as messages, cut to size.
-//! Invariant: no message has more than `PART_BYTES_MAX` bytes, but for a single part that is
-//! larger: the protocol bounds bytes, whatever a task or a service is made of.
+//! Messages are split at `PART_BYTES_MAX`, because the protocol limits their size. A single larger
+//! part gets its own message.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +25,7 @@ pub(crate) fn message(message: manager_message::Message) -> ManagerMessage {
     ManagerMessage { message: Some(message) }
 }
 
-/// Messages that are filled one after the other.
+/// A series of messages that are filled in turn.
 struct MessageList<M> {
     messages: Vec<M>,
     /// Common part of all messages, which each new one is cloned from.
@@ -40,7 +39,7 @@ impl<M: Message + Clone> MessageList<M> {
         Self { bytes: first.encoded_len(), messages: vec![first], head }
     }
 
-    /// One that is larger than a message should be has a message for itself.
+    /// An oversized part gets a message to itself.
     fn place<T: Message>(
         &mut self,
         parts: impl IntoIterator<Item = T>,
@@ -73,8 +72,7 @@ impl<M: Message + Clone> MessageList<M> {
 /// Bytes in front of each part of a message: its field and its length.
 const FIELD_BYTES: usize = 6;
 
-/// The assignments for a difference, in as many messages as it takes. A task comes after the
-/// revision that it runs.
+/// Builds the messages for these assignment changes. A task follows the revision that it runs.
 pub(crate) fn assignments(
     view: &Snapshot,
     difference: &Difference,
@@ -107,7 +105,7 @@ fn revision(view: &Snapshot, service: types::ServiceId, number: u64) -> Option<A
     })
 }
 
-/// Nodes store what they are assigned; logins travel beside it.
+/// Nodes store their assignments on disk, so credentials are sent separately.
 fn without_login(spec: &types::TaskSpec) -> v1::TaskSpec {
     let mut spec: v1::TaskSpec = spec.into();
     if let Some(container) = &mut spec.container {
@@ -153,7 +151,7 @@ fn network(view: &Snapshot, task: &Task) -> Option<AssignedNetwork> {
     })
 }
 
-/// Where clients from outside reach its tasks by TCP.
+/// The TCP ports on which outside clients reach the service's tasks.
 fn listens(service: &Service) -> Vec<u32> {
     let tcp = service.spec.ports().iter().filter(|port| port.protocol == PortProtocol::Tcp);
     tcp.map(|port| port.target.into()).collect::<BTreeSet<_>>().into_iter().collect()
@@ -199,8 +197,7 @@ pub(crate) fn data_files(view: &Snapshot, changes: &DataFileChanges, full: bool)
     filled.finish(|message| &mut message.more)
 }
 
-/// Changes of the shared images since `sent`, which is brought up to date. Older nodes pass the
-/// message over.
+/// The changes to shared images since `sent`, which is updated. Older nodes ignore the message.
 pub(crate) fn images(
     view: &Snapshot,
     sent: &mut Option<state::ImageTable>,

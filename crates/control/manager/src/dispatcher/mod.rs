@@ -1,8 +1,7 @@
-//! Sessions with the nodes: what they are told, what they report, whether they live.
+//! The dispatcher: keeps a session with each node, sends it assignments, and stores its reports.
 //!
-//! Owns: one session per node, the gathering of reports, heartbeat deadlines, log subscriptions.
-//! Does not know: gRPC; a session is a pair of queues.
-//! Invariant: only a leader has sessions; a manager that no longer leads sends its nodes away.
+//! A session is a pair of channels, so this code runs over gRPC and in the simulation alike. Only
+//! the leader has sessions, and it closes them when it loses leadership.
 
 mod bounds;
 mod hearing;
@@ -32,7 +31,7 @@ use crate::options::INBOX_MAX;
 pub(crate) use messages::manager_addresses as dispatcher_addresses;
 pub use run::Dispatcher;
 
-/// Message from others to the dispatcher's loop.
+/// A message to the dispatcher's loop.
 pub(crate) enum Message {
     Attach {
         node: NodeId,
@@ -92,15 +91,15 @@ pub struct DispatcherHandle {
 /// A node's session, and the level of the format that it reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SessionInfo {
-    /// Another number is another session, which knows nothing of what was asked in the one before.
+    /// A new number means a new session, which knows nothing of earlier requests.
     pub session: u64,
     pub level: u32,
 }
 
-/// Of all nodes that have a session.
+/// The sessions of all connected nodes.
 pub(crate) type Sessions = BTreeMap<NodeId, SessionInfo>;
 
-/// The dispatcher's ends of what a handle has.
+/// The loop's ends of the handle's channels.
 pub(crate) struct Ends {
     pub inbox: mpsc::Receiver<Message>,
     pub said: node_report::NodeReport,
@@ -131,7 +130,7 @@ impl DispatcherHandle {
         self.greetings.borrow().clone()
     }
 
-    /// Returns the level of the managers' format that each node with a session reads.
+    /// The format level that each connected node supports.
     pub(crate) fn levels(&self) -> BTreeMap<NodeId, u32> {
         self.greetings.borrow().iter().map(|(node, one)| (*node, one.level)).collect()
     }
@@ -161,15 +160,13 @@ impl DispatcherHandle {
         &self.calls
     }
 
-    /// Has a node open a connection, to answer requests about its containers.
-    ///
-    /// # Errors
-    /// In words: why there is none.
+    /// Asks a node to open a connection for requests about its containers. The error is a message
+    /// for the user.
     pub(crate) async fn call(&self, id: base::Id, node: NodeId) -> Result<TlsConn, &'static str> {
         self.call_for(id, node, None).await
     }
 
-    /// The same on behalf of another node, if `peer` names one.
+    /// Like [`Self::call`], on behalf of another node if `peer` is set.
     pub(crate) async fn call_for(
         &self,
         id: base::Id,
@@ -184,7 +181,7 @@ impl DispatcherHandle {
         called.answered().await.ok_or("it did not open a connection to the managers in time")
     }
 
-    /// Has a node end a task that a restore has left unknown.
+    /// Tells a node to remove a task that a restored backup doesn't contain.
     pub(crate) async fn dismiss(&self, node: NodeId, task: TaskId) {
         let _ = self.inbox.send(Message::Dismiss(node, task)).await;
     }

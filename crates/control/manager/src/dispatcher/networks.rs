@@ -1,9 +1,7 @@
-//! What nodes are told of their networks, and the stops that wait for it.
+//! Sends the network map to nodes, and delays stops until connections have drained.
 //!
-//! Owns: feeding the network map, who is silent, which stops are held back until nobody sends
-//! there.
-//! Does not know: what a part says. Invariant: a node is told of its networks before the tasks that
-//! are attached to them, both from the same state.
+//! A node is sent its networks before the tasks that are attached to them, both from the same
+//! snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,11 +19,10 @@ use super::silence::Silence;
 
 type Sessions = BTreeMap<NodeId, Session>;
 
-/// Network network map that nodes are told, and the departures that wait until nodes have followed
-/// it.
+/// The network map, and the stops that wait for nodes to apply it.
 #[derive(Default)]
 pub(super) struct Networks {
-    /// The state that nodes are told of: the one that the network map was derived from.
+    /// The snapshot that the network map was derived from.
     pub(super) told: Snapshot,
     network_map: NetworkMap,
     pub(super) departures: Departures,
@@ -47,7 +44,7 @@ impl Networks {
         self.network_map.is_touched()
     }
 
-    /// Tells a node what it does not know yet, networks first; `false` when it does not keep up.
+    /// Sends a node what it doesn't know yet, networks first. Returns `false` if its queue is full.
     #[must_use]
     pub(super) fn tell(&mut self, node: NodeId, session: &mut Session, now: Millis) -> bool {
         let (network_map, departures) = (&self.network_map, &mut self.departures);
@@ -58,7 +55,7 @@ impl Networks {
             && session.update(&self.told, node, holds)
     }
 
-    /// Lets go the stops that nobody has to be waited for any more; gives their tasks' nodes.
+    /// Releases the stops that no longer have to wait, and returns their tasks' nodes.
     fn release(&mut self, sessions: &Sessions, silence: &Silence, now: Millis) -> Vec<NodeId> {
         let network_map = &self.network_map;
         let lowest = |nodes: &mut dyn Iterator<Item = NodeId>| {
@@ -82,7 +79,7 @@ impl Networks {
         gone.iter().filter_map(|one| self.told.task(one.task)?.node).collect()
     }
 
-    /// Those that are alive and too slow, and those that were not waited for.
+    /// Records the nodes that were too slow, and those that were not waited for.
     fn name_laggards(&mut self, departed: &ReleasedStop, sessions: &Sessions) {
         let Some(service) = self.told.task(departed.task).map(|task| task.service) else { return };
         let laggards = self.laggards.entry(service).or_default();
@@ -101,8 +98,8 @@ impl Networks {
         }
     }
 
-    /// Takes the changes that store, as a reason on services, which nodes were too slow to let go
-    /// of a task. The reason goes when the next tasks to leave are let go in time.
+    /// Returns the changes that record, as a service reason, which nodes were too slow to stop
+    /// routing to a task. The reason is cleared when the next tasks drain in time.
     pub(super) fn take_laggards(&mut self, view: &Snapshot, now: Timestamp) -> Vec<ChangeSet> {
         let decider = Author::Dispatch.name();
         let mut plan = Plan::default();
@@ -128,7 +125,7 @@ impl Networks {
 }
 
 impl<S: Store, C: Clock> Dispatcher<S, C> {
-    /// A node has carried out what it was told.
+    /// A node has applied a network map update.
     pub(super) fn programmed(&mut self, node: NodeId, done: v1::Programmed) {
         let epoch = self.view.cluster().map_or(0, |cluster| cluster.epoch);
         let Some(session) = self.sessions.get_mut(&node) else { return };
@@ -144,7 +141,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
     }
 
-    /// A sign of life: silence begins anew.
+    /// Restarts the node's suspicion timer.
     pub(super) fn not_silent(&mut self, node: NodeId) {
         if self.silence.heard(node, self.clock.monotonic()) {
             self.judge_silence();
@@ -171,7 +168,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.networks.network_map.suspect(&self.networks.told, node, suspected);
     }
 
-    /// Everything about networks is derived anew, and told anew.
+    /// Rebuilds the network map and resends it in full.
     pub(super) fn rebuild_network_map(&mut self) {
         let networks = &mut self.networks;
         networks.told = self.view.clone();
@@ -187,7 +184,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
     }
 
-    /// Tells what changed of the networks to whom it concerns.
+    /// Sends network map changes to the nodes they affect.
     pub(super) fn tell_network_map(&mut self) {
         let now = self.clock.monotonic();
         for node in self.networks.network_map.take_touched() {

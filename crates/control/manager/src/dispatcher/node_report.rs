@@ -1,7 +1,5 @@
-//! What nodes with a session say of themselves, for everybody to read.
-//!
-//! Owns: their bad paths, which session each has, and the level of the format that it reads.
-//! Does not know: who reads it. Invariant: nothing is said of a node without a session.
+//! Publishes each connected node's session number, format level and bad paths, for readers outside
+//! the dispatcher's loop.
 
 use tokio::sync::watch;
 use types::{BadPath, NodeId};
@@ -31,7 +29,7 @@ impl NodeReport {
         self.greetings.send_if_modified(|known| known.remove(&node).is_some());
     }
 
-    /// A node of a release before levels reads the first.
+    /// A node from before format levels existed counts as level 1.
     pub(super) fn greets(&self, node: NodeId, session: u64, level: u32) {
         let greeting = SessionInfo { session, level: level.max(1) };
         self.greetings.send_if_modified(|known| known.insert(node, greeting) != Some(greeting));

@@ -1,8 +1,7 @@
-//! Paths between nodes: what they say by themselves, and what they are asked.
+//! Sends network check requests to nodes, and turns their bad path reports into conditions.
 //!
-//! Owns: the questions that wait for an answer. Does not know: who asks, and what is made of it.
-//! Invariant: an answer counts from the node that was asked, once; who asks is told when the node
-//! goes away.
+//! A response is accepted once, and only from the node that was asked. The caller is told if the
+//! node disconnects.
 
 use std::collections::BTreeMap;
 
@@ -18,13 +17,12 @@ use wire::v1::manager_message::Message as Out;
 use super::run::Dispatcher;
 use super::{CheckResult, DispatcherHandle, Message};
 
-/// Questions at a time; whoever asks bounds his own far below.
+/// Callers limit their own requests to far fewer.
 const QUESTIONS_MAX: usize = 1_024;
 
-/// Those that wait.
 pub(super) type Questions = BTreeMap<Id, (NodeId, oneshot::Sender<CheckResult>)>;
 
-/// A question to one node.
+/// A check request to one node.
 pub(crate) struct Question {
     pub(crate) id: Id,
     pub(crate) node: NodeId,
@@ -33,7 +31,7 @@ pub(crate) struct Question {
 }
 
 impl DispatcherHandle {
-    /// Has a node look at a network; ends when the node has answered or its session is over.
+    /// Asks a node to check a network. Returns when it has responded or its session has ended.
     pub async fn check(&self, id: Id, node: NodeId, network: NetworkId) -> CheckResult {
         let (answer, answered) = oneshot::channel();
         let question = Question { id, node, network, answer };
@@ -41,8 +39,7 @@ impl DispatcherHandle {
         answered.await.unwrap_or_else(|_| Err("its session with the managers is over".to_owned()))
     }
 
-    /// Returns the bad paths that nodes reported last, to peers that are there; only a leader knows
-    /// of any.
+    /// The bad paths that nodes last reported to live peers. Only the leader knows them.
     #[must_use]
     pub fn bad_paths(&self) -> BTreeMap<NodeId, Vec<BadPath>> {
         self.bad_paths.borrow().clone()
@@ -81,14 +78,13 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         let _ = answer.send(found);
     }
 
-    /// Drops the open questions to this node; those who wait for an answer are told.
+    /// Fails the pending checks of this node.
     pub(super) fn drop_questions(&mut self, node: NodeId) {
         self.questions.retain(|_, (asked, _)| *asked != node);
     }
 
-    /// Returns the condition for a node's bad paths, and publishes these paths for others to read.
-    /// Peers that are silent or down are left out: they are known to be away, so no path is to
-    /// blame.
+    /// Returns the condition for a node's bad paths, and publishes the paths. Peers that are
+    /// suspected or down are left out, since the path isn't to blame.
     pub(super) fn path_condition(&self, node: NodeId) -> Option<Condition> {
         let bad = match self.sessions.get(&node) {
             None => Vec::new(),

@@ -1,8 +1,5 @@
-//! What nodes have said, until it is stored.
-//!
-//! Owns: the last word about each node and task, and the changes that store it.
-//! Does not know: when it is stored, or who has said it.
-//! Invariant: a task never goes back to a state before the one that was reported.
+//! Buffers the latest report on each node and task until it is stored. A task's state never moves
+//! backwards.
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -38,7 +35,7 @@ impl ReportBatch {
         self.descriptions.insert(node, description);
     }
 
-    /// `None`: it is as the store says.
+    /// `None` means that the stored status is still right.
     pub(super) fn set_status(&mut self, node: NodeId, status: Option<NodeStatus>) {
         match status {
             Some(status) => drop(self.statuses.insert(node, status)),

@@ -1,7 +1,5 @@
-//! The dispatcher's loop.
-//!
-//! Owns: the sessions and everything that waits to be stored because of them.
-//! Does not know: what should run where. Invariant: the loop never waits for a node.
+//! The dispatcher's event loop, which owns the sessions and the reports waiting to be stored. It
+//! never waits for a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -45,7 +43,7 @@ pub struct Dispatcher<S, C> {
     readers: JoinSet<()>,
     liveness: Liveness,
     pub(super) clocks: Clocks,
-    /// Nodes to which something may have to be told.
+    /// Nodes that may need an update.
     pub(super) dirty: BTreeSet<NodeId>,
     pub(super) gathered: ReportBatch,
     subscriptions: BTreeMap<base::Id, BTreeSet<NodeId>>,
@@ -56,9 +54,9 @@ pub struct Dispatcher<S, C> {
     pub(super) volumes: super::volumes::Volumes,
     /// Nodes that have reported their unknown tasks in this term.
     pub(super) reported_survivors: BTreeSet<NodeId>,
-    /// Keepers of images may have to change.
+    /// Image replicas may have to change.
     images_are_due: bool,
-    /// When what was gathered is sent and stored.
+    /// When the pending updates are sent and the buffered reports stored.
     flush_at: Option<Millis>,
 }
 
@@ -184,7 +182,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
     }
 
-    /// Looks at everything: the changes before are not known one by one.
+    /// Rescans everything, because individual changes were missed.
     fn look_afresh(&mut self) {
         self.images_are_due = true;
         self.view = self.store.snapshot();
@@ -192,7 +190,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.managers = self.view.nodes().filter(manages).map(|node| node.id).collect();
     }
 
-    /// Ends a session; what its node said of itself is no longer known.
+    /// Ends a session, and forgets what its node reported.
     pub(super) fn end_session(&mut self, node: NodeId) {
         self.sessions.remove(&node);
         self.drop_questions(node);
@@ -341,7 +339,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 self.dirty.extend(self.sessions.keys());
             }
         }
-        // What is published may change though no task does.
+        // Published ports may change even if no task does.
         if !self.dirty.is_empty() || self.networks.is_touched() {
             self.flush_soon();
         }
@@ -361,7 +359,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
             }
             Event::Cluster => {
                 self.dirty.extend(self.sessions.keys());
-                // All managers may read more by now of what nodes have said.
+                // The format level may have risen, so more of the node reports may be storable now.
                 self.flush_soon();
             }
             Event::Node(id) => {
@@ -390,7 +388,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                     self.silence.watch(*id, self.clock.monotonic());
                 }
             }
-            // Few change, and a node that does not have it is told nothing.
+            // These rarely change, and nodes that don't use the object are sent nothing.
             Event::Data(_) | Event::Images => self.dirty.extend(self.sessions.keys()),
             Event::Service(_) | Event::Network(_) | Event::Guest(_) | Event::Volume(_) => {}
         }
@@ -413,7 +411,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
     }
 
-    /// Networks first: tasks refer to them.
+    /// Sends networks first, since tasks refer to them.
     fn tell(&mut self) {
         self.release_departures();
         self.tell_network_map();
@@ -427,7 +425,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
     }
 
-    /// Stores what the nodes said. What is refused was about something that is gone.
+    /// Stores the buffered reports. A rejected one was about an object that is gone.
     async fn store_gathered(&mut self, view: &Snapshot) {
         let atoms = self.take_gathered(view);
         if atoms.is_empty() || self.led_term.is_none() {
@@ -438,11 +436,11 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 self.volumes.undecided.clear();
                 self.settle_inventories();
             }
-            // Leadership may be back before the loop looks: that is a loss all the same, and the
-            // nodes repeat what was dropped here only in new sessions.
+            // Treat this as lost leadership even if it is regained before the loop notices, because
+            // nodes only repeat the dropped reports in new sessions.
             Err(ProposeError::NotLeader { leader }) => self.set_leading(None, leader),
             Err(error) => {
-                // The nodes repeat what was lost when their sessions start anew.
+                // The nodes repeat the lost reports when their sessions restart.
                 tracing::warn!(%error, "reports could not be stored, sessions start anew");
                 self.sessions.clear();
                 self.images_are_due = true;
@@ -450,8 +448,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
     }
 
-    /// Stores the atoms in order, in several proposals if one cannot hold them. Otherwise one
-    /// node's large report would cost all nodes theirs.
+    /// Stores the change sets in order, in several proposals if they don't fit into one. Otherwise
+    /// one node's large report would cost all nodes theirs.
     async fn propose_in_parts(&mut self, atoms: Vec<ChangeSet>) -> Result<(), ProposeError> {
         let mut parts = vec![atoms];
         while let Some(mut part) = parts.pop() {
@@ -471,8 +469,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         Ok(())
     }
 
-    /// Settles the inventories of nodes whose lost tasks are stored now: these nodes may be told
-    /// their tasks.
+    /// Settles the inventories of nodes whose lost tasks are now stored, so that they can be sent
+    /// their assignments.
     fn settle_inventories(&mut self) {
         if self.gathered.has_reports() {
             return; // the rest comes with the next proposal
@@ -510,7 +508,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.settle_survivors(view, &mut atoms);
         atoms.extend(self.decide_volumes(view));
         if std::mem::take(&mut self.images_are_due) {
-            // Their events bring the rest.
+            // The events from these changes trigger the next batch.
             let changes = dispatch::decide_images(view).into_iter().take(ATOMS_PER_PROPOSAL_MAX);
             atoms.extend(changes.map(dispatch_atom));
         }

@@ -1,7 +1,6 @@
-//! One node's session, as the dispatcher's loop sees it.
+//! One node's session: its outgoing queue, and a record of what it has been sent.
 //!
-//! Owns: the outgoing queue, and the memory of what the node was told.
-//! Invariant: a node that does not take its messages is disconnected, never waited for.
+//! A node that doesn't keep up is disconnected instead of waited for.
 
 use base::Millis;
 use dispatch::{NetworkMap, SentAssignments, SentDataFiles, SentNetworkMap};
@@ -16,11 +15,11 @@ use super::messages;
 /// Progress in learning which tasks the node has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Inventory {
-    /// Its complete report has not come yet.
+    /// The node has not sent its full inventory yet.
     Awaited,
-    /// It has lost tasks, which is being stored.
+    /// The node has lost tasks, and that is being stored.
     Storing,
-    /// Nothing is assigned any more that it has lost.
+    /// No task that it has lost is still assigned to it.
     Settled,
 }
 
@@ -28,19 +27,19 @@ pub(crate) struct Session {
     /// Tells sessions of one node apart.
     pub number: u64,
     pub address: String,
-    /// The node has said hello.
+    /// The node has sent its hello.
     pub greeted: bool,
-    /// It opens connections when it is asked to.
+    /// The node opens connections on request.
     pub answers_calls: bool,
     pub inventory: Inventory,
-    /// It has reported survivors of a restore, which is not stored yet.
+    /// It has reported unknown tasks after a restore, and that is not stored yet.
     pub is_unsettled: bool,
     pub sent_volumes: Option<wire::v1::VolumeOrders>,
     /// Faults that the node reports about itself; `None` before its first heartbeat.
     pub conditions: Option<Vec<Condition>>,
     /// Bad paths to other nodes that the node reports.
     pub bad_paths: Vec<BadPath>,
-    /// The index up to which the node's data path is as it was told.
+    /// The index up to which the node has applied the network map.
     pub programmed: u64,
     /// Index of an update that it has not carried out, and since when; `None`: it owes nothing.
     owed: Option<(u64, Millis)>,
@@ -80,7 +79,7 @@ impl Session {
         }
     }
 
-    /// The node has carried out its updates up to an index.
+    /// The node has applied its updates up to `index`.
     pub(crate) fn passes(&mut self, index: u64, now: Millis) {
         self.programmed = self.programmed.max(index);
         if self.programmed >= self.last_told {
@@ -90,8 +89,7 @@ impl Session {
         }
     }
 
-    /// `true` if the node takes too long over its updates; `None`: it has not carried out the first
-    /// one.
+    /// `true` if the node takes too long to apply updates. `None` until it has applied the first.
     pub(crate) fn is_behind(&self, now: Millis) -> Option<bool> {
         let late = self.owed.is_some_and(|(_, since)| since.0 + BEHIND_AFTER.0 <= now.0);
         (late || self.programmed > 0).then_some(late)
@@ -103,12 +101,12 @@ impl Session {
         self.tx.try_send(messages::message(out)).is_ok()
     }
 
-    /// Everything about networks is told anew.
+    /// Makes the next network map update a full one.
     pub(crate) fn forget_heard(&mut self) {
         self.heard = SentNetworkMap::default();
     }
 
-    /// Tells the node what it does not know yet of its networks; `false` when it does not keep up.
+    /// Sends network map changes. Returns `false` if the node doesn't keep up.
     #[must_use]
     pub(crate) fn update_network_map(
         &mut self,
@@ -127,8 +125,8 @@ impl Session {
         messages.into_iter().all(|message| self.send(Out::NetworkMap(message)))
     }
 
-    /// Tells the node what it does not know yet, its tasks once it has said which it has; `false`
-    /// when it does not keep up.
+    /// Sends what the node doesn't know yet. Tasks are only sent after its inventory. Returns
+    /// `false` if the node doesn't keep up.
     #[must_use]
     pub(crate) fn update(
         &mut self,

@@ -1,9 +1,7 @@
-//! Nodes that have said nothing for a while, long before they count as down.
+//! Suspects nodes that have missed heartbeats, long before they count as down.
 //!
-//! Owns: a short deadline for each node, and the judgement of those that have passed it.
-//! Does not know: what becomes of a suspected node's connections.
-//! Invariant: when too many are silent at once, it is this manager that hears nothing, and nobody
-//! is suspected who is not down.
+//! If too many are silent at once, the problem is probably this manager's, so only nodes that are
+//! down are suspected.
 
 use std::collections::BTreeSet;
 
@@ -24,12 +22,12 @@ impl Silence {
         self.deadlines.watch(node, now, SUSPICION_PERIOD);
     }
 
-    /// One that is down when this leader begins is silent from the first.
+    /// A node that is down when this leader takes over is silent from the start.
     pub(super) fn presume(&mut self, node: NodeId) {
         self.silent.insert(node);
     }
 
-    /// A sign of life; whether the node was silent before.
+    /// Returns whether the node was silent before.
     pub(super) fn heard(&mut self, node: NodeId, now: Millis) -> bool {
         self.deadlines.heard(node, now, SUSPICION_PERIOD);
         self.silent.remove(&node)
@@ -56,7 +54,7 @@ impl Silence {
         self.silent.contains(&node)
     }
 
-    /// Of each node whether it is suspected.
+    /// Returns whether each node is suspected.
     pub(super) fn judge(&self, view: &Snapshot) -> Vec<(NodeId, bool)> {
         let up = |node: &Node| !node.is_lost();
         let all = view.nodes().filter(|node| up(node)).count();

@@ -1,8 +1,7 @@
-//! Nodes that come to restored managers, with tasks that are newer than the file.
+//! Handles nodes that reconnect after a restore with tasks that the backup doesn't contain.
 //!
-//! Owns: reading their reports, and storing adoptions. Does not know: which task is adopted.
-//! Invariant: a node's adoptions are stored no later than the end of the wait for it. Only its
-//! first report to a leader may add tasks; later ones can update their status or drop them.
+//! A node's adoptions are stored before or with the end of the wait for it. Only its first report
+//! to a leader may add tasks; later ones can only update or drop them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -68,7 +67,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         self.send(node, Out::Dismiss(v1::Dismiss { tasks: vec![wire::bytes_of(task.0)] }));
     }
 
-    /// Appends adoptions to `atoms`, whose reports may free the slots for them.
+    /// Appends adoptions to the change sets, whose reports may free slots for them.
     pub(super) fn settle_survivors(&mut self, view: &Snapshot, atoms: &mut Vec<ChangeSet>) {
         if view.awaited().is_empty() && self.handle.survivors.borrow().is_empty() {
             return;
@@ -79,7 +78,8 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
                 !list.is_empty() && view.node(*node).is_some()
             })
         });
-        // A task would be ended for being away from its volume, if that were not followed first.
+        // Update the volume's location first, or the task would be stopped for being on the wrong
+        // node.
         let facts = self.handle.volumes.clone();
         let has_reported = |node: &NodeId| facts.borrow().reports.contains_key(node);
         let (mut copy, mut known) = (view.clone(), self.handle.survivors.borrow().clone());

@@ -1,9 +1,8 @@
-//! Volumes in the dispatcher's loop: reports in, orders and leases out.
+//! Runs the volume decider, sends its orders, and renews volume leases. It is part of the
+//! dispatcher's loop because that loop answers heartbeats.
 //!
-//! Owns: when their decider runs. It runs here because this loop also answers heartbeats.
-//! Does not know: what is decided.
-//! Invariant: no lease is prolonged between the decision to fail over and its outcome, nor by a
-//! leader that a quorum has not confirmed a moment ago.
+//! No lease is renewed between a failover decision and its outcome, or by a leader that a quorum
+//! has not just confirmed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +19,7 @@ use super::run::{Dispatcher, dispatch_atom};
 use super::volume_orders::orders;
 use crate::options::ATOMS_PER_PROPOSAL_MAX;
 
-/// Silences and schedules are looked at this often, and the leader is confirmed.
+/// How often timeouts and schedules are checked, and leadership is confirmed.
 const LOOK_PERIOD: Millis = Millis(500);
 /// Events and reports are gathered this long; a move waits for it several times.
 const GATHER_PERIOD: Millis = Millis(5);
@@ -31,7 +30,7 @@ pub(super) struct Volumes {
     /// Volumes with a new generation that was proposed, and may or may not be stored.
     pub undecided: BTreeSet<VolumeId>,
     memory: Memory,
-    /// Names of the copied volumes of each home.
+    /// The names of each primary's replicated volumes.
     copied: BTreeMap<NodeId, Vec<String>>,
     confirming: JoinSet<Option<Millis>>,
     /// The beginning of the last read that a quorum confirmed.
@@ -76,7 +75,7 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         }
     }
 
-    /// The node's session has ended. Its report stays for lists, as long as the node does.
+    /// Called when a session ends. The report is kept for listings as long as the node exists.
     pub(super) fn outdate_volumes(&mut self, node: NodeId) {
         self.handle.volumes.send_modify(|facts| match facts.reports.get_mut(&node) {
             Some(report) if self.view.node(node).is_some() => report.is_current = false,
@@ -140,14 +139,15 @@ impl<S: Store, C: Clock> Dispatcher<S, C> {
         .collect()
     }
 
-    /// Tells the nodes their orders, and returns the next steps.
+    /// Sends the nodes their orders, and returns the next changes.
     pub(super) fn decide_volumes(&mut self, view: &Snapshot) -> Vec<ChangeSet> {
         let monotonic = self.clock.monotonic();
         if !self.volumes.is_due(monotonic) {
             return Vec::new();
         }
         let known = self.handle.volumes.clone();
-        // A loop that was held up has heard nobody meanwhile: that is no silence of the nodes.
+        // If this loop was stalled it has heard from no node meanwhile, which must not count as
+        // their silence.
         if self.volumes.is_due(Millis(monotonic.0.saturating_sub(CONFIRMATION_MAX.0))) {
             known.send_modify(|facts| facts.leads_since = monotonic);
         }

@@ -1,7 +1,6 @@
-//! A disk in memory that can be killed, and then has what a real one might have.
+//! An in-memory disk that simulates power loss.
 //!
-//! Owns: which writes survive a crash. Does not know: what is written.
-//! Invariant: synced bytes and synced names survive; of all others any part may.
+//! Synced data and names survive a crash. Any part of the rest may or may not.
 
 use std::collections::BTreeMap;
 use std::io;

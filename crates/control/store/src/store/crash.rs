@@ -1,4 +1,5 @@
-//! A whole manager whose power fails at any disk operation: log, snapshots and compaction together.
+//! Cuts a manager's power at every possible disk operation, with the log, snapshots and compaction
+//! all active.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -29,7 +30,7 @@ async fn open(disk: &FaultyDisk) -> Result<RaftStore<Lengths>, OpenError> {
     RaftStore::open_on(Arc::new(disk.clone()), SMALL, quick()).await
 }
 
-/// Proposes until the disk is gone; what was answered is added to `answered`.
+/// Proposes until the disk fails, and adds the acknowledged entries to `answered`.
 async fn work(
     store: &RaftStore<Lengths>,
     random: &mut IdSource,

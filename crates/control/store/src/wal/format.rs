@@ -1,9 +1,7 @@
-//! The bytes of a log segment, format 1.
+//! The on-disk format of a log segment (format 1): its header, frames and records.
 //!
-//! Owns: the header of a segment, the frame around a record, and the records themselves.
-//! Does not know: files, threads, what an entry means.
-//! Invariant: a frame is accepted only in the segment, at the offset and in the batch it was
-//! written for: checksum and seal cover the segment's salt and all of these.
+//! The checksum and encryption cover the segment's salt, the offset and the batch, so a frame is
+//! only valid where it was written.
 
 use bytes::Bytes;
 use pki::DataKey;
@@ -13,7 +11,7 @@ use crate::seal::{FileKey, Purpose, SALT_BYTES, TAG_BYTES};
 
 /// Newest format that this version writes, and the only one it reads.
 pub(crate) const FORMAT: u16 = 1;
-/// Where the first frame of a segment stands: a sector of its own for the header.
+/// The offset of a segment's first frame. The header has a sector to itself.
 pub(crate) const DATA_OFFSET: u64 = 512;
 /// Bytes of a segment's header.
 pub(crate) const HEADER_BYTES: usize = 64;
@@ -25,7 +23,7 @@ pub(crate) const ALIGN: u64 = 8;
 const MAGIC: &[u8; 8] = b"SHOALLOG";
 const LAST_OF_BATCH: u32 = 1 << 31;
 
-/// How a segment goes on from the one before it.
+/// How a segment relates to the one before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Previous {
     /// This segment holds everything; older ones are leftovers.
@@ -112,7 +110,7 @@ pub(crate) struct FrameHead {
 /// Why bytes are not a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FrameError {
-    /// Nothing, something torn, or something of an earlier use of the file.
+    /// Empty space, a torn write, or leftovers from an earlier use of the file.
     Invalid,
     /// The checksum is right and the seal is not: the data key is another manager's.
     Key,
@@ -123,7 +121,7 @@ impl Cipher {
         Self { key: FileKey::derive(key, salt, Purpose::Log), seed: crc32c::crc32c(salt) }
     }
 
-    /// Appends the frame of `record` to `buffer`; it will stand at `offset` of the segment.
+    /// Appends the frame of `record` to `buffer`, to be written at `offset` in the segment.
     pub(crate) fn put_frame(
         &self,
         buffer: &mut Vec<u8>,
@@ -149,7 +147,7 @@ impl Cipher {
         buffer.extend_from_slice(&[0; ALIGN as usize][..padding]);
     }
 
-    /// Checks the frame that `bytes` begin with, standing at `offset`; does not open it.
+    /// Verifies the frame at the start of `bytes`, which is at `offset`, without decrypting it.
     pub(crate) fn check_frame(&self, bytes: &[u8], offset: u64) -> Option<FrameHead> {
         let head = bytes.get(..FRAME_HEAD_BYTES)?;
         let (sealed, flags) = (read_u32(head, 0) as usize, read_u32(head, 4));
@@ -165,7 +163,8 @@ impl Cipher {
         Some(FrameHead { sealed, batch, last })
     }
 
-    /// Checks and opens the frame that `bytes` begin with; the record and the frame's head.
+    /// Verifies and decrypts the frame at the start of `bytes`. Returns the record and the frame
+    /// header.
     pub(crate) fn take_frame(
         &self,
         bytes: &[u8],
@@ -196,8 +195,8 @@ pub(crate) enum Record {
     Truncate { from: u64 },
     /// Entries up to this index are gone; the bytes name the last of them.
     Purge { to: u64, id: Bytes },
-    /// Vote and purge position, which only older segments would tell otherwise: first record in
-    /// each segment.
+    /// The vote and purge position, repeated as the first record of each segment so that older
+    /// segments can be dropped.
     State { vote: Option<Bytes>, purged: Option<(u64, Bytes)> },
 }
 

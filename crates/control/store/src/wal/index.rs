@@ -1,8 +1,7 @@
-//! Where each entry of the log is: in memory, in a segment, or both.
+//! The in-memory index of the log: each live entry's position, a bounded cache of recent entries,
+//! the vote and the purge point.
 //!
-//! Owns: the positions of all live entries, a bounded cache of the recent ones, vote and purge
-//! point. Does not know: how entries get to the disk.
-//! Invariant: an entry without a place in a segment is in memory.
+//! An entry that has not been written yet is always in the cache.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,7 +13,7 @@ use crate::disk::DiskFile;
 use super::WalError;
 use super::format::{Cipher, FRAME_HEAD_BYTES, Record};
 
-/// Where a frame stands.
+/// The position of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FramePosition {
     pub(crate) segment: u64,
@@ -100,7 +99,7 @@ impl Index {
         Ok(self.tickets)
     }
 
-    /// Notes where an entry stands now, unless it was truncated or purged in the meantime.
+    /// Records where an entry was written, unless it has been truncated or purged since.
     pub(crate) fn settle(&mut self, index: u64, ticket: u64, place: FramePosition) {
         if let Some(slot) = self.slot(index)
             && slot.ticket == ticket
@@ -109,14 +108,14 @@ impl Index {
         }
     }
 
-    /// Notes where an entry was written anew.
+    /// Records where an entry was rewritten.
     pub(crate) fn replace_place(&mut self, index: u64, place: FramePosition) {
         if let Some(slot) = self.slot(index) {
             slot.place = Some(place);
         }
     }
 
-    /// To be called when places were settled: the cache may shrink now.
+    /// Shrinks the cache. Call it after entries have been written.
     pub(crate) fn evict(&mut self) {
         while self.cached_bytes > self.cache_bytes_max {
             let index = self.cached_from;

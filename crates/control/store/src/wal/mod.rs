@@ -1,9 +1,7 @@
-//! The durable log: segments on disk, one writer, an index in memory.
+//! The write-ahead log: encrypted segment files, one writer thread, and an in-memory index.
 //!
-//! Owns: entries, vote and purge point, encrypted from the first byte, and their recovery.
-//! Does not know: Raft's rules, what an entry means.
-//! Invariant: what was acknowledged is there after a crash at any moment, or opening the log
-//! fails with the place of the damage.
+//! It stores entries, the vote and the purge point. After a crash, either everything that was
+//! acknowledged is there, or opening fails with the location of the damage.
 
 pub(crate) mod format;
 pub(crate) mod index;
@@ -72,7 +70,7 @@ pub enum WalError {
     /// The data key is not the one the log was written with: restore the key file.
     #[error("{0} was written with another data key")]
     Key(PathBuf),
-    /// There is no room for a segment.
+    /// There is no disk space for a segment.
     #[error("{path} needs {missing_bytes} more bytes of disk space")]
     NoSpace { path: PathBuf, missing_bytes: u64 },
     /// A defect: entries must follow each other.
@@ -81,7 +79,7 @@ pub enum WalError {
     /// A defect: a live entry's segment was reclaimed.
     #[error("the segment of log entry {0} is gone")]
     Gone(u64),
-    /// The system has no entropy to give.
+    /// The system has no entropy.
     #[error("no salt for a log segment could be drawn")]
     Entropy,
     /// The thread of the log could not be started.
@@ -107,7 +105,7 @@ pub(crate) struct Shared {
     index: Mutex<Index>,
     poisoned: OnceLock<Arc<str>>,
     on_poison: Box<dyn Fn(Arc<str>) + Send + Sync>,
-    /// No segment is prepared: the log may come to a stand.
+    /// No spare segment is ready, so the log may stall.
     pub(crate) spare_missing: AtomicBool,
     /// Number of synced commits.
     pub(crate) commits: AtomicU64,
@@ -155,9 +153,8 @@ impl Drop for ThreadGuard {
 }
 
 impl Wal {
-    /// Reads what is there and begins a new segment.
-    ///
-    /// `on_poison` is told once why the log has stopped.
+    /// Replays the existing segments and starts a new one. `on_poison` is called once if the log
+    /// stops.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         key: DataKey,
@@ -189,7 +186,7 @@ impl Wal {
         Ok(Self { queue, shared, _thread: Arc::new(ThreadGuard(Some(thread))) })
     }
 
-    /// Adds entries; they can be read at once and are durable when `done` is told so.
+    /// Appends entries. They can be read at once, and are durable when `done` is called.
     pub(crate) async fn append(
         &self,
         entries: Vec<(u64, Bytes)>,
@@ -262,7 +259,7 @@ impl Wal {
         self.shared.commits.load(Ordering::Relaxed)
     }
 
-    /// Bytes that entries may take though the disk is full: those of segments that are there.
+    /// The bytes left in existing segments, which can be used even if the disk is full.
     pub(crate) fn room(&self) -> u64 {
         self.shared.room.load(Ordering::Relaxed)
     }
@@ -321,8 +318,8 @@ impl Wal {
     }
 }
 
-/// Returns the state that the writer goes on from. A small log is written anew into one segment, so
-/// that many restarts do not leave many files.
+/// Returns the writer's starting state. A small log is rewritten into one segment, so that many
+/// restarts don't leave many files.
 fn start(
     disk: &Arc<dyn Disk>,
     options: WalOptions,

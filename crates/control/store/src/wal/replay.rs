@@ -1,9 +1,7 @@
-//! Reading the log back when it is opened.
+//! Reads the log back at startup, and tells a torn write from corruption.
 //!
-//! Owns: which segments count, what a torn end is and what is damage.
-//! Does not know: threads, what an entry means.
-//! Invariant: nothing that was acknowledged is given up silently. Only the end of the newest
-//! segment may be torn, and only when no later commit stands behind the tear.
+//! Only the end of the newest segment may be torn, and only if no later commit follows the tear.
+//! Anything else would lose acknowledged entries, and is an error.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,7 +68,7 @@ pub(crate) fn replay(
 #[derive(Clone, Copy)]
 enum Bound {
     Exactly(u64),
-    /// It is the newest: its end may be torn.
+    /// The newest segment, whose end may be torn.
     Torn,
 }
 
@@ -182,8 +180,8 @@ impl Walk<'_> {
         Ok((Record::decode(plain), head.sealed))
     }
 
-    /// `true` if a later commit than the broken one stands behind the broken frame. Each commit is
-    /// synced before the next is written, so then the broken one was acknowledged.
+    /// `true` if a later commit follows the broken frame. Each commit is synced before the next is
+    /// written, so the broken one must have been acknowledged.
     fn commit_behind(&self) -> bool {
         let mut offset = self.offset as usize;
         while let Some(rest) = self.bytes.get(offset..) {
@@ -200,7 +198,7 @@ impl Walk<'_> {
     }
 }
 
-/// A segment that holds everything, or the oldest from which the sequence has no gap.
+/// Finds a self-contained segment, or else the oldest from which the sequence has no gap.
 fn first_that_counts(headers: &BTreeMap<u64, Header>) -> u64 {
     let mut first = None;
     for (sequence, header) in headers.iter().rev() {

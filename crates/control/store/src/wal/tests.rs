@@ -1,4 +1,4 @@
-//! The log on a disk that is killed, torn, damaged and filled.
+//! Tests the log on a disk that crashes, tears writes, gets corrupted and fills up.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};

@@ -1,10 +1,9 @@
-//! The thread that writes the log: group commit, rolling, reclaiming.
+//! The thread that writes the log, with group commit, segment rolling and reclaiming.
 //!
-//! Owns: the newest segment, the spare, and the order of everything on disk.
-//! Does not know: Raft, what an entry means.
-//! Invariant: an operation is answered after its bytes were synced. After a failed write or sync
-//! nothing is written any more: what the disk holds is then unknown, and trying again would hide
-//! that. A full disk fails nothing: a segment is written into only after its space was taken.
+//! An operation is acknowledged only after its bytes are synced. After a failed write or sync the
+//! log stops, because the disk's contents are unknown and a retry would hide that.
+//!
+//! A full disk causes no write errors, since segments are preallocated.
 
 use std::collections::VecDeque;
 use std::io;
@@ -25,13 +24,13 @@ use super::format::{Cipher, DATA_OFFSET, FRAME_HEAD_BYTES, Header, Previous, Rec
 use super::index::{FramePosition, Segment};
 use super::{SPARE, SPARE_TMP, Shared, WalError, WalOptions, segment_name};
 
-/// Told when an operation is durable, or why it will never be.
+/// Called when an operation is durable, or has failed.
 pub(crate) type Completion = Box<dyn FnOnce(Result<(), Arc<str>>) + Send>;
 
 /// One thing to write.
 pub(crate) struct Item {
     pub(crate) record: Record,
-    /// Of an entry: what the index called it.
+    /// For an entry, its ticket from the index.
     pub(crate) ticket: u64,
     pub(crate) done: Option<Completion>,
 }
@@ -65,13 +64,13 @@ pub(crate) struct Writer {
     stalled: VecDeque<Item>,
 }
 
-/// State of the log that [`Writer::open`] goes on from.
+/// The state of the log that [`Writer::open`] continues from.
 pub(crate) struct Start {
     pub(crate) vote: Option<Bytes>,
     pub(crate) purged: Option<(u64, Bytes)>,
     pub(crate) older: Vec<(u64, Option<u64>)>,
     pub(crate) previous: Previous,
-    /// Entries that the first segment repeats, when it is to stand alone.
+    /// The entries to rewrite, if the first segment is to be self-contained.
     pub(crate) entries: Vec<(u64, Bytes)>,
 }
 
@@ -231,8 +230,8 @@ impl Writer {
         }
     }
 
-    /// Where a record of this kind must end. The last piece of a segment is kept
-    /// for what a full disk must not stop.
+    /// The offset by which a record of this kind must end. The tail of a segment is reserved for
+    /// records that a full disk must not block.
     fn limit(&self, record: &Record) -> u64 {
         match record {
             Record::Vote(_) | Record::Purge { .. } => self.options.segment_bytes,
@@ -242,7 +241,7 @@ impl Writer {
         }
     }
 
-    /// Writes and syncs one commit, then answers for it.
+    /// Writes and syncs one commit, then acknowledges it.
     fn commit(&mut self, items: Vec<Item>) {
         if items.is_empty() {
             return;
@@ -311,8 +310,8 @@ impl Writer {
         }
     }
 
-    /// Goes on in a new segment; `false` when there is no space for one. A log that has stopped
-    /// goes on too: what is written then is refused with the reason.
+    /// Continues in a new segment. Returns `false` if there is no space for one. A stopped log also
+    /// returns `true`, so that its writes fail with the reason.
     fn roll(&mut self) -> bool {
         if self.shared.poisoned().is_some() {
             return true;

@@ -1,6 +1,5 @@
-//! A file system that is full: on a single manager, and on one of three.
-//!
-//! Needs the right to mount; the file systems are small and in memory.
+//! Tests a full file system, on a single manager and on one of three. Needs permission to mount a
+//! tmpfs.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -86,7 +85,7 @@ async fn a_single_manager_refuses_writes_reads_on_and_recovers_by_itself() {
     assert_eq!(value(&node, "before").as_deref(), Some("x"));
     node.store().read_barrier().await.unwrap();
     assert!(node.store().halted().borrow().is_none());
-    // What makes room is stored, also by a manager that was started on the full disk.
+    // Entries that free space are stored, even by a manager that started on a full disk.
     node.store().propose_with(b"removed=x".to_vec(), Room::Little, None).await.unwrap();
     node.kill().await;
     node.start(&cluster).await;

@@ -1,7 +1,6 @@
-//! Managers that replicate over real connections, some as processes of their own.
+//! Tests with managers that replicate over real connections, some as separate processes.
 //!
-//! Owns: the list of tests by subject. Does not know: the store's inside; only what is public.
-//! Invariant: one program for all of them, as each would compile the whole of Raft for itself.
+//! They share one binary, since each would otherwise compile all of Raft again.
 
 #![allow(clippy::unwrap_used)]
 

@@ -125,7 +125,7 @@ impl Manager {
         std::thread::spawn(move || {
             for line in output.lines() {
                 let Ok(line) = line else { return };
-                // The first answer stands behind what the test harness prints.
+                // The first response follows the test harness's own output.
                 if let Some((_, answer)) = line.split_once("answer ")
                     && lines.send(answer.to_owned()).is_err()
                 {
@@ -274,7 +274,7 @@ fn a_stopped_leader_goes_on_as_a_follower_and_nothing_is_lost() {
     let mut managers = cluster(3);
     let leader = propose(&mut managers, "before=x", None);
     managers[leader].signal(rustix::process::Signal::STOP);
-    // Reaches it only when it goes on, believing that it leads.
+    // The leader only receives this when it resumes, still believing that it leads.
     managers[leader].order("propose stale=x");
     let next = propose(&mut managers, "meanwhile=x", Some(leader));
     assert_ne!(next, leader);

@@ -1,4 +1,4 @@
-//! A manager that was restarted shows what it showed before, whoever else is there.
+//! Tests that a restarted manager serves at least what it served before, even without a quorum.
 
 use std::io::{self, Read};
 
@@ -21,7 +21,7 @@ async fn a_manager_left_alone_shows_all_that_it_had_shown() {
     assert!(nodes[2].store().is_whole());
     assert_eq!(nodes[2].store().view().values.len(), 100);
 
-    // Files of a version that kept no record: only a leader can say what counts.
+    // Without the record, as in older versions, only a leader can say what is committed.
     nodes[2].kill().await;
     std::fs::remove_file(nodes[2].dir.path().join("applied")).unwrap();
     nodes[2].start(&cluster).await;

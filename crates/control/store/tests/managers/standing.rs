@@ -25,7 +25,8 @@ async fn one_that_does_not_stand_leads_only_when_it_may_again() {
     wait("the other one leads", || store.leadership().borrow().is_me).await;
     nodes[second].start(&cluster).await;
 
-    // When neither of the others may, they come to it, though one of them asks the other first.
+    // If neither of the others may lead, one does so eventually, even if they first hand over to
+    // each other.
     nodes[first].store().set_stands(true);
     nodes[second].store().set_stands(false);
     nodes[third].store().set_stands(false);
@@ -51,8 +52,8 @@ async fn a_cluster_in_which_nobody_is_to_lead_gets_a_leader_after_the_patience()
     leader(&nodes).await;
     assert!(begun.elapsed() >= patience.as_duration(), "{:?}", begun.elapsed());
 
-    // It goes on to lead, until somebody does who may. On busy cores an election may take it away;
-    // one that gave up by itself would do so in each of these periods.
+    // It keeps leading until a manager that may lead takes over. On busy cores it may lose an
+    // election, but one that gave up voluntarily would do so in every period.
     let mut kept = false;
     for _ in 0..3 {
         let leading = leader(&nodes).await;

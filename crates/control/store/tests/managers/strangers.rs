@@ -1,4 +1,4 @@
-//! Who may speak Raft to a manager: every other caller is refused, call by call.
+//! Tests that every Raft RPC rejects unauthorized callers.
 
 use std::sync::Arc;
 

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
-/// For all that is waited for and not measured: others may keep cores and disk busy.
+/// For waits that are not being measured, since other tests may keep the CPU and disk busy.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A map of texts: `key=value` sets, `halt` is not known.
@@ -173,7 +173,7 @@ impl Node {
         self.running = Some(Running { store, listener });
     }
 
-    /// Ends it as a kill would, as far as one process can: nothing is said to the others.
+    /// Stops it like a kill, as far as one process can: the others are not notified.
     pub async fn kill(&mut self) {
         if let Some(Running { store, listener }) = self.running.take() {
             listener.abort();
