@@ -1,8 +1,7 @@
-//! A client at the streams of a program.
+//! Connects a client to the standard streams of a container process, with Docker's framing and
+//! detach keys.
 //!
-//! Owns: docker's framing of them, and the keys that leave a program alone.
-//! Does not know: which program. Invariant: bytes arrive in both directions in their order; when
-//! the program has ended and all is told, the connection closes.
+//! The connection closes once the process has exited and all its output has been sent.
 
 use bytes::Bytes;
 use docker_api::{Stream, frame};
@@ -11,7 +10,7 @@ use runtime::{Reader, StreamEvent, Writer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use types::Fault;
 
-/// Of a terminal the bytes alone, else frames.
+/// Terminal output is sent raw, and other output in frames.
 fn written(tty: bool, told: StreamEvent) -> Option<Bytes> {
     match told {
         StreamEvent::Output { bytes, .. } if tty => Some(bytes),
@@ -42,25 +41,24 @@ pub(crate) fn output(
     told.filter_map(move |told| async move { written(tty, told).map(Ok) })
 }
 
-/// Reason why a client's connection ended.
+/// Why an attachment ended.
 enum End {
     Program,
-    /// The client has left it alone, with the keys for that.
+    /// The client typed the detach keys.
     Left,
-    /// The client is gone.
     Gone,
 }
 
-/// Treatment of a program whose client is gone.
+/// What happens to the process when its client disconnects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OnDisconnect {
-    /// It belongs to the container.
+    /// The process belongs to the container.
     GoesOn,
-    /// It was started for the client, which typed into it or not.
+    /// The process was started for this client.
     HangsUp { typed_into: bool },
 }
 
-/// Joins a client's connection with the streams until one side ends.
+/// Copies between the client and the streams until either side ends.
 pub(crate) async fn join<S>(
     client: S,
     (mut reader, mut writer): (Reader, Writer),
@@ -70,8 +68,8 @@ pub(crate) async fn join<S>(
 ) where
     S: AsyncRead + AsyncWrite + Send + 'static,
 {
-    // Of a terminal the end of what is typed is the end of the terminal. Else it is only that of a
-    // file, and docker's client says so at once where nothing is to be typed.
+    // On a terminal, the end of input closes the terminal. Otherwise it is just end of file, which
+    // Docker's client sends at once if there is no input.
     let ends_with_input = tty && abandoned == OnDisconnect::HangsUp { typed_into: true };
     let (mut from, mut into) = tokio::io::split(client);
     let typed = async {
@@ -79,7 +77,7 @@ pub(crate) async fn join<S>(
         loop {
             match from.read(&mut buffer).await {
                 Ok(0) if ends_with_input => return End::Gone,
-                // The client has no more to say, and may go on reading.
+                // The client has closed its input, but may still be reading.
                 Ok(0) => {
                     let _ = writer.close().await;
                     return std::future::pending().await;
@@ -116,13 +114,13 @@ pub(crate) async fn join<S>(
         end = told => end,
     };
     if matches!((end, abandoned), (End::Gone, OnDisconnect::HangsUp { .. })) {
-        // It may have ended meanwhile.
+        // The process may have exited meanwhile.
         let _ = writer.hang_up().await;
     }
     let _ = into.shutdown().await;
 }
 
-/// Keys in a row that end a client's connection and not the program.
+/// Detects the key sequence that detaches a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Keys {
     wanted: Vec<u8>,
@@ -131,22 +129,20 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    /// None: every key is the program's.
+    /// Disables detaching, so that every key reaches the process.
     pub(crate) fn none() -> Self {
         Self { wanted: Vec::new(), seen: 0 }
     }
 
-    /// Docker's words: `ctrl-p,ctrl-q`, which nothing means too, or single letters.
-    ///
-    /// # Errors
-    /// Names the key that is none.
+    /// Parses Docker's notation, such as `ctrl-p,ctrl-q`, which is also the default. The error
+    /// names the invalid key.
     pub(crate) fn parse(text: &str) -> Result<Self, Fault> {
         let wrong = |key: &str| Fault::invalid("detachKeys", format!("Unknown character: '{key}'"));
         let wanted = docker_api::detach_keys::parse(text).map_err(wrong)?;
         Ok(Self { wanted, seen: 0 })
     }
 
-    /// Returns the typed bytes that the program gets, and `true` if the client detaches.
+    /// Returns the bytes to pass to the process, and `true` if the client detaches.
     fn pass(&mut self, typed: &[u8]) -> (Vec<u8>, bool) {
         let mut passed = Vec::with_capacity(typed.len());
         for byte in typed {
@@ -157,7 +153,7 @@ impl Keys {
                 }
                 continue;
             }
-            // It was not for us after all.
+            // It wasn't the detach sequence after all, so pass on the withheld keys.
             passed.extend(&self.wanted[..self.seen]);
             self.seen = usize::from(self.wanted.first() == Some(byte));
             passed.extend((self.seen == 0).then_some(*byte));

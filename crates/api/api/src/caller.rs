@@ -1,10 +1,8 @@
-//! Callers, as their connections show them.
+//! Identifies the caller of a request from its UID or certificate, and carries the caller and
+//! request ID to other nodes in headers.
 //!
-//! Owns: the name and groups of a uid or certificate, and the headers in which a caller and the
-//! number of a request go to other nodes.
-//! Does not know: rights.
-//! Invariant: these headers are set by the node that a client is connected to, whatever the client
-//! sent; what a manager sends is believed.
+//! The node that the client connects to always overwrites these headers. Headers from a manager are
+//! trusted.
 
 use std::collections::BTreeMap;
 use std::ffi::CString;
@@ -19,7 +17,7 @@ use types::{Caller, NodeId, Right, Role, Via};
 const CALLER: HeaderName = HeaderName::from_static("shoal-caller");
 const NUMBER: HeaderName = HeaderName::from_static("shoal-request");
 
-/// Users of this host by their uid, as they were a short time ago.
+/// A short-lived cache of this host's users, by UID.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Users(Arc<Mutex<KnownUsers>>);
 
@@ -35,7 +33,7 @@ impl Users {
         {
             return Arc::clone(caller);
         }
-        // It may ask a server, such as one of LDAP, which may be away.
+        // The lookup may query a server such as LDAP, which may be down.
         let asked = tokio::task::spawn_blocking(move || look_up(uid));
         let found = tokio::time::timeout(LOOKUP_MAX, asked).await.ok().and_then(Result::ok);
         let (name, groups) = found.flatten().unwrap_or_else(|| (format!("uid {uid}"), Vec::new()));
@@ -57,12 +55,12 @@ fn look_up(uid: u32) -> Option<(String, Vec<String>)> {
     Some((user.name, groups.map(|group| group.name).collect()))
 }
 
-/// Everybody who gets in is an administrator.
+/// For now, every authenticated caller is an administrator.
 pub(crate) fn administrator(name: String, groups: Vec<String>, via: Via) -> Caller {
     Caller { name, groups, via, role: Role::ADMIN }
 }
 
-/// Notes in a request who makes it, and its number.
+/// Records the caller and the request ID on a request.
 pub(crate) fn mark(request: &mut Request<Body>, caller: &Arc<Caller>, number: &str) {
     let (headers, text) = (request.headers_mut(), written(caller));
     for (name, text) in [(CALLER, text.as_str()), (NUMBER, number)] {
@@ -73,7 +71,7 @@ pub(crate) fn mark(request: &mut Request<Body>, caller: &Arc<Caller>, number: &s
     request.extensions_mut().insert(Arc::clone(caller));
 }
 
-/// Has a further request of ours go on under the name and number of another one.
+/// Gives an internal request the caller and ID of the request that caused it.
 pub(crate) fn mark_as(request: &mut Request<Body>, other: &HeaderMap) {
     for name in [CALLER, NUMBER] {
         let value = other.get(&name).cloned();
@@ -81,7 +79,7 @@ pub(crate) fn mark_as(request: &mut Request<Body>, other: &HeaderMap) {
     }
 }
 
-/// Reads both from a request that a manager has sent. One of an older release names nobody.
+/// Reads the caller and request ID from a request that a manager sent. Older releases send neither.
 pub(crate) fn marked(
     request: &mut Request<Body>,
     manager: Option<NodeId>,
@@ -115,7 +113,7 @@ fn written(caller: &Caller) -> String {
     pairs.collect::<Vec<_>>().join("&")
 }
 
-/// What is not understood gives no right.
+/// A header that can't be parsed grants no permission.
 fn read(text: &str) -> Caller {
     let query = Query::parse(text);
     let all = |key| query.all(key).map(str::to_owned);
@@ -128,7 +126,7 @@ fn read(text: &str) -> Caller {
     Caller { name, groups, via, role: Role { right, stacks } }
 }
 
-/// Time for which a user's name and groups are believed to be as they were.
+/// How long a user's name and groups are cached.
 const KNOWN_MAX: Duration = Duration::from_secs(30);
 const LOOKUP_MAX: Duration = Duration::from_secs(2);
 const USERS_MAX: usize = 1_024;

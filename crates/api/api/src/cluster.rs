@@ -1,9 +1,8 @@
-//! Requests for the cluster: which manager answers, and how they get there.
+//! Routes cluster requests: forwards them to the leader, or answers reads from this manager's copy
+//! when there is none.
 //!
-//! Owns: forwarding them to the leader whole, and answering from this manager's own copy when
-//! nobody leads.
-//! Does not know: any route. Invariant: a request that came from a manager is never forwarded
-//! again, and an answer that may be old says how old.
+//! A request that came from another manager is never forwarded again. A response that may be stale
+//! says how old it is.
 
 use std::sync::Arc;
 
@@ -19,7 +18,7 @@ use crate::caller::caller_of;
 use crate::first_release::Leader as OlderLeader;
 use crate::router::{At, Found};
 
-/// Answers a client's request on a manager, or has the leader answer it.
+/// Handles a client's request on a manager, forwarding it to the leader if necessary.
 pub(crate) async fn answer(
     cluster: &ClusterApi,
     found: &Found<'_>,
@@ -32,8 +31,8 @@ pub(crate) async fn answer(
     answered.unwrap_or_else(|fault| refused(&fault, Origin::Cluster))
 }
 
-/// Answers on this manager. `older`: the address of a leader of an older release, who makes the
-/// changes and asks the nodes; of its state this manager's copy is all there is.
+/// Handles a request on this manager. `older` is the address of a legacy leader, which makes the
+/// changes and queries the nodes, while reads use the local copy.
 pub(crate) async fn answer_here(
     cluster: &ClusterApi,
     found: &Found<'_>,
@@ -106,7 +105,7 @@ async fn write(cluster: &ClusterApi, found: &Found<'_>, request: Request<Body>) 
     }
 }
 
-/// A question has no body that would be lost.
+/// Reads have no body, so nothing is lost.
 fn copy_of(request: &Request<Body>) -> Request<Body> {
     let mut copy = Request::new(Body::default());
     *copy.method_mut() = Method::clone(request.method());
@@ -116,7 +115,7 @@ fn copy_of(request: &Request<Body>) -> Request<Body> {
     copy
 }
 
-/// Whoever was asked does not lead any more.
+/// `true` if the manager that was asked no longer leads.
 fn is_no_leader(answer: &Response<Body>) -> bool {
     answer.status() == StatusCode::SERVICE_UNAVAILABLE
 }

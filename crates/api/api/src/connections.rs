@@ -1,9 +1,6 @@
-//! Connections of clients and managers.
+//! Accepts connections from clients and managers, and identifies the caller of each.
 //!
-//! Owns: accepting them, recognizing the caller, and one span for each in the log.
-//! Does not know: what is asked.
-//! Invariant: a caller that says nothing holds no place for long, and there are never more than a
-//! fixed number of them, those that took their connection over included.
+//! The number of connections is limited, including hijacked ones, and a silent client times out.
 
 use std::future::poll_fn;
 use std::io;
@@ -35,7 +32,7 @@ const CALLS_MAX: usize = 256;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 impl Server {
-    /// Answers the clients of the daemon's socket until it is dropped.
+    /// Serves the daemon's socket until the future is dropped.
     pub async fn serve(self, listener: UnixListener) {
         let users = Users::default();
         let accept = |cx: &mut TaskContext<'_>| {
@@ -56,7 +53,7 @@ impl Server {
         each_caller(accept, speak).await;
     }
 
-    /// Answers clients with a certificate until it is dropped.
+    /// Serves the TLS port until the future is dropped.
     pub async fn serve_port(self, port: Port) {
         let accept = |cx: &mut TaskContext<'_>| port.listener.poll_accept(cx);
         let speak = |(stream, from), place| {
@@ -90,7 +87,7 @@ impl Server {
         }
     }
 
-    /// Answers managers: the requests that they forward, and what they ask about containers.
+    /// Serves the requests that managers forward, and their queries about containers.
     pub fn answer_managers(&self) {
         let (calls, forwarded) = (self.downgrade(), self.downgrade());
         let places = Arc::new(Semaphore::new(CALLS_MAX));
@@ -127,7 +124,7 @@ impl Server {
     }
 }
 
-/// Speaks with every caller that is accepted, with all that have a place at a time.
+/// Serves accepted connections concurrently, up to the limit.
 async fn each_caller<T, R>(
     accept: impl Fn(&mut TaskContext<'_>) -> Poll<io::Result<T>>,
     speak: impl Fn(T, OwnedSemaphorePermit) -> R,
@@ -157,10 +154,8 @@ pub struct Port {
 }
 
 impl Port {
-    /// Opens it, when one is wanted.
-    ///
-    /// # Errors
-    /// When its files cannot be read, or somebody else listens there.
+    /// Opens the port if it is configured. Fails if its files can't be read or the address is in
+    /// use.
     pub async fn bind(wanted: Option<&(SocketAddr, ClientFiles)>) -> Result<Option<Self>> {
         let Some((addr, files)) = wanted else { return Ok(None) };
         let acceptor = files.acceptor().context("tlscacert, tlscert and tlskey")?;
@@ -170,8 +165,8 @@ impl Port {
     }
 }
 
-/// A caller's stream. Its place is free when the stream ends, which may be long after the requests
-/// did: one of them can take it over.
+/// A client's stream with its connection permit. The permit is held until the stream closes, since
+/// a hijacked connection outlives its request.
 struct PermittedStream<S> {
     stream: S,
     _place: OwnedSemaphorePermit,

@@ -1,9 +1,7 @@
-//! The gRPC of the first release: `Local` and `Control`, which are frozen.
+//! The gRPC API of the first release: the `Local` and `Control` services. It is frozen.
 //!
-//! Owns: both services, for programs of that release on the socket, for managers of that release
-//! that forward calls, and the calls by which a leader of that release takes changes.
-//! Does not know: how anything is done: it converts messages, and calls what the routes call.
-//! Invariant: nothing is added here.
+//! It serves that release's CLI and managers during an upgrade, by converting messages and calling
+//! the same code as the HTTP routes.
 
 mod control;
 mod leader;
@@ -28,7 +26,7 @@ use local::LocalApi;
 
 pub(crate) use leader::Leader;
 
-/// Answers a call. `forwarded`: another manager has sent it, because this one leads.
+/// Handles a call. `forwarded` is set if another manager sent it to this leader.
 pub(crate) async fn answer(
     server: &Server,
     caller: &Caller,
@@ -85,7 +83,7 @@ fn answered<T>(result: Result<T, Fault>) -> Answer<T> {
     result.map(tonic::Response::new).map_err(|fault| status_of(&fault))
 }
 
-/// A part of a message that must be there.
+/// Unwraps a message field that must be present.
 fn given<T>(part: Option<T>) -> Result<T, Fault> {
     part.ok_or_else(|| Fault::invalid("spec", "is missing"))
 }

@@ -1,9 +1,7 @@
-//! The API: everything that a node answers, to clients and to managers.
+//! The daemon's API server: the Unix socket, the TLS port, caller identification, the route table
+//! with its handlers, and the legacy gRPC API.
 //!
-//! Owns: the daemon's socket and the port for clients with a certificate, callers and their
-//! rights, the table of routes with its handlers, and the gRPC of the first release.
-//! Does not know: how a membership, a service, a container or a network changes.
-//! Invariant: each request takes the same way, whichever door it came by; `server` is that way.
+//! Every request goes through `server`, whichever listener it arrived on.
 
 mod attached;
 mod caller;

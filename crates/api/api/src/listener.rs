@@ -1,8 +1,7 @@
-//! The socket's file, and its way through restarts of the daemon.
+//! Creates the daemon's Unix socket, and stores it with systemd across daemon restarts.
 //!
-//! Owns: making it, who may use it, and leaving it with systemd while the daemon is replaced.
-//! Does not know: callers. Invariant: while systemd keeps the socket, a container that has its file
-//! mounted reaches the next daemon; a new one at the same path would be another one.
+//! A container that has the socket file mounted can then reach the next daemon, which a new socket
+//! at the same path would not allow.
 
 use std::ffi::OsString;
 use std::io::{self, IoSlice};
@@ -24,13 +23,13 @@ const GROUP: &str = "shoal";
 /// Where systemd takes messages of its services: `sd_notify(3)`.
 const NOTIFY_SOCKET: &str = "NOTIFY_SOCKET";
 
-/// The socket that the daemon before this one left with systemd, if any.
+/// The socket that the previous daemon stored with systemd, if any.
 #[derive(Debug, Default)]
 pub struct KeptSocket(Option<StdListener>);
 
 impl KeptSocket {
-    /// Takes it from where `sd_listen_fds(3)` says; called before there are threads, as it changes
-    /// the environment.
+    /// Takes the socket as `sd_listen_fds(3)` describes. This changes the environment, so call it
+    /// before starting threads.
     #[must_use]
     pub fn take() -> Self {
         let taken = ListenFd::from_env().take_unix_listener(0);
@@ -40,7 +39,7 @@ impl KeptSocket {
         Self(taken.ok().flatten())
     }
 
-    /// `None` when it is not the one that `path` leads to.
+    /// Returns `None` if `path` leads to a different socket.
     fn of(self, path: &Path) -> Option<StdListener> {
         let listener = self.0?;
         let is_there = path.symlink_metadata().is_ok_and(|file| file.file_type().is_socket());
@@ -49,7 +48,7 @@ impl KeptSocket {
     }
 }
 
-/// The socket at `path`: the kept one, or a new one in place of a dead daemon's.
+/// Returns the inherited socket for `path`, or binds a new one in place of a dead daemon's.
 ///
 /// # Errors
 /// When the file system refuses it.
@@ -78,11 +77,11 @@ pub fn bind(path: &Path, kept: KeptSocket) -> Result<UnixListener> {
     Ok(listener)
 }
 
-/// Leaves the socket with systemd, which hands it to the next daemon of this service, and closes it
-/// when the service is stopped for good. `false` without systemd.
+/// Stores the socket with systemd, which passes it to the next daemon and closes it when the
+/// service stops. Returns `false` without systemd.
 pub fn keep(listener: &UnixListener) -> bool {
     let Some(manager) = std::env::var_os(NOTIFY_SOCKET) else { return false };
-    // One of another path, from before a change of the configuration, gives way.
+    // Replace any socket that was stored for another path, before the configuration changed.
     let told = tell(&manager, "FDSTOREREMOVE=1\nFDNAME=api", None)
         .and_then(|()| tell(&manager, "FDSTORE=1\nFDNAME=api", Some(listener.as_fd())));
     if let Err(error) = &told {

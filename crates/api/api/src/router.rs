@@ -1,8 +1,4 @@
-//! The table of routes, and finding a request in it.
-//!
-//! Owns: the form of a row: method, path, who answers, the right that is needed, handler.
-//! Does not know: any route. Invariant: the first row that fits answers, and a row of a kind that
-//! its handler cannot answer does not pass the tests.
+//! The route table type, and matching requests against it. The first matching route wins.
 
 use std::sync::Arc;
 
@@ -15,31 +11,31 @@ use types::Right;
 
 use crate::server::Server;
 
-/// Who answers a request.
+/// Which node handles a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum At {
-    /// The node that is asked.
+    /// The node that receives it.
     Here,
-    /// The same, and the leader may ask it too.
+    /// The node that receives it. The leader may send it too.
     Node,
     /// The node that has the container.
     Container,
     /// The node that is asked, together with the managers.
     Both,
-    /// The managers' leader, or else the manager that is asked, from its own copy of the state.
+    /// The leader, or this manager from its own copy if there is none.
     Read,
-    /// The managers' leader only.
+    /// The leader only.
     Leader,
-    /// The same, of a change.
+    /// The leader only, for a change.
     Write,
 }
 
 pub(crate) type Handler<S> = Box<dyn Fn(S, ApiRequest) -> BoxFuture<'static, Answer> + Send + Sync>;
 
-/// Handlers of one row: of the node that is asked, and of the managers' leader.
+/// A route's handlers: one for the receiving node, and one for the leader.
 pub(crate) type Handlers = (Option<Handler<Server>>, Option<Handler<Turn>>);
 
-/// Functions that can stand in a row. `S` is their first argument, which says whose they are.
+/// Functions that can be route handlers. `S` is their first argument, which decides where they run.
 pub(crate) trait IntoHandlers<S> {
     fn into_handlers(self) -> Handlers;
 }
@@ -93,13 +89,12 @@ pub(crate) struct Row {
     pub(crate) leader: Option<Handler<Turn>>,
 }
 
-/// All routes.
 #[derive(Default)]
 pub(crate) struct Table {
     rows: Vec<Row>,
 }
 
-/// The row of a request, with its parameter.
+/// The route that matched a request, with its path parameter.
 #[derive(Clone)]
 pub(crate) struct Found<'a> {
     pub(crate) row: &'a Row,
@@ -108,7 +103,7 @@ pub(crate) struct Found<'a> {
 }
 
 impl Table {
-    /// Adds a row; `{}` stands for the one parameter.
+    /// Adds a route. `{}` marks the path parameter.
     #[must_use]
     pub(crate) fn on<S>(
         mut self,
@@ -123,7 +118,7 @@ impl Table {
         self
     }
 
-    /// The row for a path without its version. `HEAD` is answered as `GET`, without the body.
+    /// Matches a path without its version prefix. `HEAD` matches `GET` routes.
     #[must_use]
     pub(crate) fn find(&self, method: &Method, path: &str) -> Option<Found<'_>> {
         let method = if method == Method::HEAD { &Method::GET } else { method };
@@ -140,7 +135,7 @@ impl Table {
 }
 
 impl Found<'_> {
-    /// `true` if the leader's part reads the state, which another manager can do for itself.
+    /// `true` if the leader's part only reads the state, so that a follower can do it too.
     pub(crate) fn reads(&self) -> bool {
         self.row.at == At::Read || self.row.at == At::Both && self.row.method == Method::GET
     }

@@ -1,8 +1,5 @@
-//! The table of all routes.
-//!
-//! Owns: method, path, who answers, the right that is needed, and the handler of each.
-//! Does not know: how a request gets to whoever answers.
-//! Invariant: no path stands twice. A node answers from this table in every role.
+//! Every route of the HTTP API: its method, path, scope, required permission and handler. Workers
+//! and managers use the same table.
 
 pub(crate) mod cluster;
 pub(crate) mod node;
@@ -23,7 +20,7 @@ pub(crate) use node::exec;
 pub(crate) use node::networks::for_services;
 pub(crate) use node::{fault, finish};
 
-/// The first row that fits answers.
+/// The first matching route wins.
 pub(crate) fn table() -> Table {
     of_containers(of_cluster(of_node(of_survival(Table::default()))))
 }

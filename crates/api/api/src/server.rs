@@ -1,10 +1,8 @@
-//! The way of a request: who asks, whether it may, who answers, and what came of it.
+//! The path of every request: identify the caller, authorize it, route it, and log it if it is a
+//! write.
 //!
-//! Owns: this way for clients, for requests that managers forward, and for what they ask about
-//! containers of this node; one line in the log for each write.
-//! Does not know: what any route does.
-//! Invariant: whatever path is asked for, the answer is one of docker's or says what is not there;
-//! nothing is answered before the caller's right was decided.
+//! This covers clients, requests that followers forward, and the leader's requests about this
+//! node's containers. Nothing is answered before authorization.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
@@ -29,7 +27,7 @@ use crate::{caller, cluster, first_release};
 /// Header of an answer to another node: the object of the request, for that node's log.
 const OBJECT: HeaderName = HeaderName::from_static("shoal-object");
 
-/// Everything that this node answers. Clones share it.
+/// This node's API server. Clones share their state.
 #[derive(Clone)]
 pub struct Server(Arc<Shared>);
 
@@ -42,10 +40,10 @@ struct Shared {
     numbers: Mutex<IdSource>,
 }
 
-/// Node from which a request came to this one.
+/// Where a request came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum From {
-    /// None: a client of this node.
+    /// A client of this node.
     Client,
     /// A manager that does not lead.
     Follower(NodeId),
@@ -83,7 +81,7 @@ impl Server {
         cluster_of(self.node()).await
     }
 
-    /// Answers a request of a client.
+    /// Handles a client's request.
     pub(crate) async fn answer(
         &self,
         caller: Arc<Caller>,
@@ -95,7 +93,7 @@ impl Server {
         self.answer_as(&caller, From::Client, request).instrument(span).await
     }
 
-    /// Answers a request that a manager has forwarded: only a leader does.
+    /// Handles a request that a follower has forwarded. Only a leader accepts these.
     pub(crate) async fn answer_follower(
         &self,
         manager: NodeId,
@@ -106,14 +104,14 @@ impl Server {
         self.answer_as(&caller, From::Follower(manager), request).instrument(span).await
     }
 
-    /// Answers a request about a container, which the leader knows to be on this node.
+    /// Handles the leader's request about a container on this node.
     pub(crate) async fn answer_leader(&self, mut request: Request<Body>) -> Response<Body> {
         let (caller, number) = caller::marked(&mut request, None);
         let span = tracing::info_span!("request", id = number);
         self.answer_as(&caller, From::Leader, request).instrument(span).await
     }
 
-    /// The last digits of an identity: enough to find a request among those of a day.
+    /// The last digits of a new ID, which is enough to find a request in a day's log.
     fn number(&self) -> String {
         let mut numbers = self.0.numbers.lock().unwrap_or_else(PoisonError::into_inner);
         let id = numbers.mint().to_string();
@@ -225,7 +223,7 @@ impl Server {
         handler(self.clone(), found.request(request)).await
     }
 
-    /// The answer for a path that has no row.
+    /// The response for a path that has no route.
     async fn absent(&self, path: &str, method: &Method) -> Answer {
         if IN_CLUSTER.iter().any(|root| is_below(path, root)) {
             self.cluster().await?;
@@ -237,7 +235,7 @@ impl Server {
         Err(not_found())
     }
 
-    /// A refusal, in better words where this node knows more than the managers.
+    /// Improves an error where this node knows more than the managers.
     async fn explained(&self, answer: Response<Body>) -> Answer {
         let (head, body) = answer.into_parts();
         let bytes = docker_api::whole_up_to(body, crate::routes::survey::ANSWER_BYTES_MAX).await?;
@@ -265,7 +263,7 @@ impl Server {
         Ok(cluster::answer(cluster, &found, request).await)
     }
 
-    /// The same, read whole, with its headers.
+    /// Like [`Self::ask`], but reads the whole response and returns its headers too.
     pub(crate) async fn ask_whole(
         &self,
         cluster: &ClusterApi,
@@ -282,7 +280,7 @@ impl Server {
     }
 }
 
-/// A server that goes away with the daemon's own.
+/// A weak reference to the [`Server`].
 #[derive(Clone)]
 pub(crate) struct WeakServer(Weak<Shared>);
 
@@ -300,7 +298,7 @@ pub(crate) async fn cluster_of(node: &Node) -> Result<ClusterApi, Fault> {
     }
 }
 
-/// Line of the log about a write.
+/// The log line for a write.
 struct Line {
     caller: String,
     via: &'static str,
@@ -309,7 +307,7 @@ struct Line {
 }
 
 impl Line {
-    /// `None`: the request only reads.
+    /// Returns `None` for a read.
     fn of(caller: &Caller, found: &Found<'_>) -> Option<Self> {
         let row = found.row;
         // A terminal is resized with every move of its window's edge.
@@ -324,7 +322,8 @@ impl Line {
         })
     }
 
-    /// `name`: what this node's handler has called the object; otherwise another node's may have.
+    /// `name` is what this node's handler called the object. Without it, another node's name is
+    /// used.
     fn log(self, name: &ObjectName, answered: &Answer) {
         let Self { caller, via, call, object } = self;
         if let Some(told) = answered.as_ref().ok().and_then(|answer| answer.headers().get(OBJECT)) {
@@ -362,7 +361,7 @@ impl ObjectName {
     }
 }
 
-/// Names the object of a request whose path does not, before anything can refuse it.
+/// Names the object of a request whose path doesn't, before anything can reject it.
 pub(crate) fn about(request: &ApiRequest, object: &str) {
     if let Some(name) = request.extensions().get::<ObjectName>() {
         name.set(object);
@@ -396,11 +395,11 @@ fn add_headers(headers: &mut HeaderMap) {
 const SERVER: &str = concat!("Shoal/", env!("CARGO_PKG_VERSION"), " (linux)");
 const NUMBER_CHARS: usize = 10;
 
-/// Roots of what only managers answer.
+/// Path prefixes that only managers serve.
 const IN_CLUSTER: &[&str] =
     &["/swarm", "/nodes", "/services", "/tasks", "/secrets", "/configs", "/shoal"];
 
-/// Roots that docker has and of which this version does not answer all.
+/// Path prefixes of Docker's API that this version doesn't fully support.
 const ABSENT: &[&str] =
     &["/build", "/configs", "/containers", "/exec", "/images", "/plugins", "/secrets"];
 

@@ -1,7 +1,5 @@
-//! The forms of an answer.
-//!
-//! Owns: status, type and body of what is answered, and lists that are written as they are read.
-//! Does not know: what they say. Invariant: a list of any length takes one piece of memory.
+//! Builds responses: JSON, text, streams and lists. Lists are serialized as they are sent, so their
+//! length doesn't affect memory use.
 
 use std::io;
 
@@ -19,18 +17,18 @@ use types::{ErrorCode, Fault};
 use crate::limits::PIECE_BYTES;
 use crate::request::ApiRequest;
 
-/// Why a body breaks off.
+/// The error of a body stream.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 /// A body in either direction.
 pub type Body = UnsyncBoxBody<Bytes, Failure>;
 
-/// Exactly so: docker's command prints the raw JSON of errors when a charset follows.
+/// No charset: with one, the Docker CLI prints errors as raw JSON.
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// Header with a warning for the user, in answers whose body has no place for one.
+/// Carries a warning for the user when the response body has no field for one.
 pub const WARNING: &str = "shoal-warning";
 
-/// A body of any kind.
+/// Boxes any body.
 pub fn boxed<B>(body: B) -> Body
 where
     B: hyper::body::Body<Data = Bytes, Error: Into<Failure>> + Send + 'static,
@@ -68,7 +66,7 @@ fn encoded(status: StatusCode, json: serde_json::Result<Vec<u8>>) -> Response<Bo
     }
 }
 
-/// An object.
+/// A 200 response with a JSON body.
 pub fn json(value: &impl Serialize) -> Response<Body> {
     json_with(StatusCode::OK, value)
 }
@@ -78,20 +76,20 @@ pub fn created(value: &impl Serialize) -> Response<Body> {
     json_with(StatusCode::CREATED, value)
 }
 
-/// Done, and nothing to say.
+/// A 200 response without a body.
 #[must_use]
 pub fn empty() -> Response<Body> {
     with(StatusCode::OK, full(""))
 }
 
-/// Done, as docker says it of what is gone.
+/// A 204 response.
 #[must_use]
 pub fn no_content() -> Response<Body> {
     let nothing = Empty::new().map_err(|never| match never {}).boxed_unsync();
     with(StatusCode::NO_CONTENT, nothing)
 }
 
-/// Plain text.
+/// A plain text response.
 pub fn text(text: impl Into<Bytes>) -> Response<Body> {
     let mut response = with(StatusCode::OK, full(text));
     let plain = HeaderValue::from_static("text/plain; charset=utf-8");
@@ -99,7 +97,7 @@ pub fn text(text: impl Into<Bytes>) -> Response<Body> {
     response
 }
 
-/// A list whose objects are made one by one while it is sent.
+/// A JSON array whose items are produced while it is sent.
 pub fn list<T: Serialize>(mut items: impl Iterator<Item = T> + Send + 'static) -> Response<Body> {
     list_from(Box::new(move |out| items.next().map(|item| serde_json::to_writer(out, &item))))
 }
@@ -115,7 +113,7 @@ fn list_from(write_next: WriteNext) -> Response<Body> {
     response
 }
 
-/// Bytes as they come. The head of the answer is sent at once.
+/// A streaming response. The headers are sent at once.
 pub fn stream<E: Into<Failure> + 'static>(
     kind: &'static str,
     bytes: impl Stream<Item = Result<Bytes, E>> + Send + 'static,
@@ -133,14 +131,14 @@ fn stream_from(
     response
 }
 
-/// Objects as they come, one a line.
+/// A stream of JSON objects, one per line.
 pub fn lines<T: Serialize + 'static>(
     items: impl Stream<Item = T> + Send + 'static,
 ) -> Response<Body> {
     lines_as("application/json", items)
 }
 
-/// The same, with the type that the client has asked for.
+/// Like [`lines`], with the given content type.
 pub fn lines_as<T: Serialize + 'static>(
     kind: &'static str,
     items: impl Stream<Item = T> + Send + 'static,
@@ -153,7 +151,7 @@ pub fn lines_as<T: Serialize + 'static>(
     stream(kind, items.map(line))
 }
 
-/// The type of objects that come one a line, of those that a client takes. The lines are the same.
+/// Picks the content type for JSON lines from the `Accept` header. The body is the same for all.
 #[must_use]
 pub fn kind_of_lines(headers: &HeaderMap) -> &'static str {
     let wanted = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok());
@@ -173,7 +171,7 @@ pub fn pruned(asked: &ApiRequest, removed: &[String], report: &impl Serialize) -
     lines_as("application/jsonl", futures::stream::iter(lines.collect::<Vec<_>>()))
 }
 
-/// All of a body that another daemon sends, for who reads it before it is passed on.
+/// Reads the whole body of another daemon's response.
 ///
 /// # Errors
 /// It breaks off.
@@ -181,7 +179,7 @@ pub async fn whole(body: Body) -> Result<Bytes, Fault> {
     whole_up_to(body, WHOLE_BYTES_MAX).await
 }
 
-/// As [`whole`], with a lower limit for a body that a worker has sent.
+/// Like [`whole`], with a lower limit for a body from a worker.
 ///
 /// # Errors
 /// When it breaks off, or is longer than `bytes_max`.
@@ -202,7 +200,7 @@ pub async fn whole_up_to(mut body: Body, bytes_max: usize) -> Result<Bytes, Faul
 /// More than the list of a million tasks.
 const WHOLE_BYTES_MAX: usize = u32::MAX as usize;
 
-/// The text of a list, in pieces.
+/// Serializes a list in chunks.
 struct Pieces {
     write_next: WriteNext,
     state: State,

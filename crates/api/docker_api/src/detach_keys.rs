@@ -1,6 +1,4 @@
-//! Docker's notation of the keys that leave a program running.
-//!
-//! Owns: their grammar and default, for daemon and client. Does not know: streams.
+//! Parses Docker's notation for detach keys, for both the daemon and the CLI.
 
 pub const DEFAULT: &str = "ctrl-p,ctrl-q";
 

@@ -1,8 +1,7 @@
-//! Errors, in docker's words and in ours.
+//! Converts faults to HTTP error responses and back.
 //!
-//! Owns: the status, the text and the body of every refusal, in both directions.
-//! Does not know: exit codes. Invariant: docker's clients read `message`, ours the whole fault,
-//! from the same answer.
+//! The same response carries Docker's `message` for Docker's clients, and the full fault for
+//! Shoal's.
 
 use http::{Response, StatusCode};
 use serde::{Deserialize, Serialize};
@@ -10,8 +9,8 @@ use types::{ErrorCode, Fault};
 
 use crate::answer::{Body, json_with};
 
-/// Part of docker that would have answered: errors of its cluster begin with gRPC's code, which
-/// tools look for.
+/// Which part of Docker would have responded. Swarm errors start with a gRPC code, which tools
+/// match on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Origin {
     Node,
@@ -35,18 +34,18 @@ struct Whole {
     hint: String,
 }
 
-/// The answer that carries a fault.
+/// Builds the response for a fault.
 #[must_use]
 pub fn refused(fault: &Fault, origin: Origin) -> Response<Body> {
     let (status, code) = kind(fault.code, origin);
-    // Whoever reads this text typed `docker`.
+    // The reader of this text used the Docker CLI.
     let text = match fault.code {
-        // Docker's words say it all, and tools compare them.
+        // Docker's message is complete, and tools compare it exactly.
         ErrorCode::Conflict => fault.message.clone(),
         _ => fault.to_string(),
     };
     let text = text.replace("\"shoal ", "\"docker ").replace("`shoal ", "`docker ");
-    // Go's words, which scripts look for.
+    // Use Go's wording, which scripts match on.
     let text = text.replace("Address already in use (os error 98)", "address already in use");
     let message = match code {
         Some(code) => format!("rpc error: code = {code} desc = {text}"),
@@ -61,7 +60,7 @@ pub fn refused(fault: &Fault, origin: Origin) -> Response<Body> {
     json_with(status, &Refusal { message, whole })
 }
 
-/// The fault that an answer carries, or one made of its status and message.
+/// Returns the fault in a response, or builds one from its status and message.
 #[must_use]
 pub fn fault_of(status: StatusCode, body: &[u8]) -> Fault {
     let refusal: Refusal = serde_json::from_slice(body).unwrap_or_default();
@@ -79,7 +78,7 @@ pub fn fault_of(status: StatusCode, body: &[u8]) -> Fault {
     }
 }
 
-/// The status, and gRPC's name where docker's cluster answers.
+/// The status, and gRPC's name where Docker's cluster answers.
 fn kind(code: ErrorCode, origin: Origin) -> (StatusCode, Option<&'static str>) {
     let of_cluster = |name| (origin == Origin::Cluster).then_some(name);
     match code {
@@ -103,7 +102,7 @@ fn kind(code: ErrorCode, origin: Origin) -> (StatusCode, Option<&'static str>) {
     }
 }
 
-/// Of an answer that is not ours.
+/// The code for an error from another server than Shoal.
 fn code_of(status: StatusCode) -> ErrorCode {
     match status {
         StatusCode::NOT_FOUND => ErrorCode::NotFound,

@@ -1,8 +1,7 @@
-//! Reading JSON as docker's daemon does.
+//! Decodes JSON as Docker's daemon does: struct keys match case-insensitively, `null` counts as
+//! absent, and unknown keys are ignored.
 //!
-//! Owns: keys that match without case, `null` that counts as absent, unknown keys that are ignored,
-//! and the path of what is wrong.
-//! Does not know: any type. Invariant: keys of maps, such as labels, are the user's own and stay.
+//! Map keys, such as labels, are left as they are. Errors include the path of the field.
 
 use std::fmt::{self, Display, Formatter};
 
@@ -15,15 +14,15 @@ use serde::{Deserializer, forward_to_deserialize_any};
 use serde_json::{Map, Value};
 use types::Fault;
 
-/// Fault in a JSON body, and the path to it.
+/// An error in a JSON body, with the path to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BadJson {
-    /// Keys from the outside, such as `TaskTemplate.Resources`; empty: the whole.
+    /// Such as `TaskTemplate.Resources`. Empty for the whole body.
     pub path: String,
     pub problem: String,
 }
 
-/// Reads a body; an empty one and `null` are the default.
+/// Decodes a body. An empty body or `null` gives the default value.
 ///
 /// # Errors
 /// It is no JSON, has something behind it, or a value is not what its field wants.
@@ -31,7 +30,7 @@ pub fn read<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, BadJson> {
     document(body).and_then(of_value)
 }
 
-/// The same of a document that was read.
+/// Like [`read`], from an already parsed value.
 ///
 /// # Errors
 /// A value is not what its field wants.
@@ -42,7 +41,7 @@ pub fn of_value<T: DeserializeOwned + Default>(value: Value) -> Result<T, BadJso
     }
 }
 
-/// A body as it is; an empty one is `null`.
+/// Parses a body. An empty one is `null`.
 pub(crate) fn document(body: &[u8]) -> Result<Value, BadJson> {
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
     if body.iter().all(u8::is_ascii_whitespace) {
@@ -222,7 +221,7 @@ impl IntoDeserializer<'_, BadJson> for FoldedValue {
     }
 }
 
-/// Gives each key the spelling of the field that it means; one that is spelled right wins.
+/// Respells each key as the field that it matches. An exact match wins.
 fn fold(fields: &mut Map<String, Value>, known: &'static [&'static str]) {
     let folded = |key: &str| known.iter().copied().find(|one| one.eq_ignore_ascii_case(key));
     let is_exact = |key: &String| known.contains(&key.as_str());
@@ -237,7 +236,7 @@ fn fold(fields: &mut Map<String, Value>, known: &'static [&'static str]) {
     fields.extend(exact);
 }
 
-/// The fields of an object, without those that are null; an error says which it was.
+/// An object's non-null fields. Errors are prefixed with the field's name.
 struct Fields {
     rest: serde_json::map::IntoIter,
     next: Option<(String, Value)>,

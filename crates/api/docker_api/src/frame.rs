@@ -1,7 +1,5 @@
-//! The frames in which docker mixes outputs in one stream.
-//!
-//! Owns: their head, written and read. Does not know: what they carry.
-//! Invariant: a head that promises more than a limit ends the reading.
+//! Docker's stream framing, which multiplexes stdout and stderr on one connection. Oversized frames
+//! are rejected.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -47,7 +45,7 @@ pub fn output(tty: bool, stream: Stream, parts: &[&[u8]]) -> Bytes {
     if tty { parts.concat().into() } else { frame(stream, parts) }
 }
 
-/// The type of it.
+/// The content type for [`output`].
 #[must_use]
 pub fn output_kind(tty: bool) -> &'static str {
     match tty {
@@ -56,7 +54,7 @@ pub fn output_kind(tty: bool) -> &'static str {
     }
 }
 
-/// Frames, put together from the pieces in which they arrive.
+/// Reassembles frames from arbitrary chunks.
 #[derive(Debug, Default)]
 pub struct Frames(BytesMut);
 
@@ -69,10 +67,7 @@ impl Frames {
         self.0.extend_from_slice(piece);
     }
 
-    /// The next frame, once it is whole.
-    ///
-    /// # Errors
-    /// The head is none, or promises more than a frame may have.
+    /// Returns the next complete frame. Fails on an invalid or oversized header.
     pub fn take(&mut self) -> Result<Option<(Stream, Bytes)>, BadFrame> {
         let Some(mut head) = self.0.get(..HEAD_BYTES) else { return Ok(None) };
         let stream = Stream::from_number(head[0]).ok_or(BadFrame)?;

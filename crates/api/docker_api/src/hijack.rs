@@ -1,8 +1,7 @@
-//! Connections that a request takes over: both sides write what they like from then on.
+//! Connection hijacking, which turns an HTTP request into a raw two-way stream for attach and exec.
 //!
-//! Owns: docker's way to ask for one and to grant it.
-//! Does not know: what is written. Invariant: a client that does not ask for one gets an answer
-//! whose body is what would be written, and writes nothing itself.
+//! A client that doesn't ask for an upgrade gets the output as the response body, and can't send
+//! input.
 
 use std::time::Duration;
 
@@ -16,8 +15,8 @@ use crate::answer::Body;
 #[derive(Debug)]
 pub struct Hijack {
     upgrade: OnUpgrade,
-    /// docker-py, and Ansible's copy of it, read the answer's head through a buffer and then turn
-    /// to the bare socket: output that has come by then is lost.
+    /// docker-py, and Ansible's copy of it, read the response headers through a buffer and then
+    /// switch to the raw socket, losing any output that has already arrived.
     loses_early_output: bool,
 }
 
@@ -33,7 +32,8 @@ impl Hijack {
         wants.then(|| Self { upgrade: hyper::upgrade::on(request), loses_early_output })
     }
 
-    /// The answer that grants it. `None` from the future: the client is gone.
+    /// Returns the response that accepts the upgrade, and a future that yields `None` if the client
+    /// is gone.
     pub fn grant(
         self,
         kind: &'static str,
@@ -55,5 +55,5 @@ impl Hijack {
     }
 }
 
-/// Time for such a client to read the head. dockerd gives it the time that runc takes to start.
+/// Time for such a client to read the headers. With dockerd, it has as long as runc takes to start.
 const HEAD_START: Duration = Duration::from_millis(100);

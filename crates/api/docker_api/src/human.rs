@@ -1,11 +1,8 @@
-//! Lengths of time as docker says them: `About a minute`, `3 weeks`.
-//!
-//! Owns: its words and rounding. Does not know: what is measured.
-//! Invariant: the same length gives the same text.
+//! Formats durations as Docker does: `About a minute`, `3 weeks`.
 
 use base::Millis;
 
-/// A length of time in its largest unit.
+/// Formats a duration in its largest unit.
 #[must_use]
 pub fn human_duration(length: Millis) -> String {
     let seconds = length.0 / 1_000;

@@ -1,10 +1,8 @@
-//! Docker's Engine API: how it is carried, asked and answered.
+//! The Docker Engine API protocol, for both the daemon and its clients: connections, request
+//! parsing, responses, errors, streams and the JSON objects.
 //!
-//! Owns: connections, routes, the reading of bodies and filters, errors, streams, and the JSON of
-//! objects.
-//! Does not know: gRPC, protobuf, or who answers what.
-//! Invariant: whatever a client sends yields an answer or the end of its connection, never a panic
-//! and never a wait without end.
+//! Whatever a client sends leads to a response or a closed connection, never to a panic or an
+//! endless wait.
 
 mod answer;
 pub mod detach_keys;

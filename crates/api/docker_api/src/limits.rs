@@ -1,18 +1,16 @@
-//! Every bound of this crate, with its reason.
-//!
-//! Owns: the numbers. Does not know: who uses them.
-//! Invariant: a bound that a user can meet is also named in the error that reports it.
+//! API versions, limits and timeouts, each with its reason. Errors name any limit that a user can
+//! hit.
 
 use std::time::Duration;
 
-/// The version of docker's API that is spoken, and the oldest that is taken.
+/// The newest and oldest supported versions of Docker's API.
 pub const API_VERSION: (u32, u32) = (1, 56);
 pub const API_VERSION_MIN: (u32, u32) = (1, 24);
 
 /// The newest that managers of every release take from other nodes.
 pub(crate) const CLUSTER_VERSION: (u32, u32) = (1, 50);
 
-/// Until a caller must have said what it speaks.
+/// How long a client may take to send its first bytes.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Between two requests, and for the head of one: clients keep connections for a while.
 pub(crate) const IDLE_MAX: Duration = Duration::from_secs(300);
@@ -20,11 +18,11 @@ pub(crate) const IDLE_MAX: Duration = Duration::from_secs(300);
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(20);
 /// Bytes of a JSON body: far more than the largest spec.
 pub(crate) const DOCUMENT_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Until a JSON body must have come.
+/// How long a JSON body may take to arrive.
 pub(crate) const DOCUMENT_LIMIT: Duration = Duration::from_secs(60);
 /// Nesting of JSON is serde's own, 128; values of one filter.
 pub(crate) const FILTER_VALUES_MAX: usize = 10_000;
 /// Bytes of one frame: far more than the longest line of a log.
 pub(crate) const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// A list is written in pieces of this size.
+/// Lists are sent in chunks of this size.
 pub(crate) const PIECE_BYTES: usize = 64 * 1024;

@@ -1,17 +1,16 @@
-//! How far a reader of a log is, for whoever asks for the log again after a break.
+//! Tracks a reader's position in a log, so that it can resume after a reconnect.
 //!
-//! Owns: which lines are new. Does not know: what they say, or why there was a break.
-//! Invariant: no line is lost and none comes twice, though several have the same time.
+//! No line is lost or repeated, even if several have the same timestamp.
 
-/// A reader's place in one log.
+/// A reader's position in one log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogPosition {
     at_ns: u64,
     /// Lines of that time which have been passed on.
     lines: u32,
-    /// How often the log had been asked for when the last of them came.
+    /// The number of the request that delivered the last of them.
     asked: u32,
-    /// Lines of that time which come again; `None` once new ones come.
+    /// Lines with that timestamp that are being repeated. `None` once new ones arrive.
     again: Option<u32>,
 }
 
@@ -29,11 +28,11 @@ impl LogPosition {
         self.at_ns
     }
 
-    /// `true` if a line is new. `asked` counts the requests for the log so far, including the one
-    /// that this answer belongs to.
+    /// `true` if a line has not been seen yet. `asked` counts the requests so far, including the
+    /// one that delivered this line.
     pub fn passes(&mut self, asked: u32, at_ns: u64) -> bool {
         if asked < self.asked {
-            // The rest of an answer that was given up.
+            // This line is from a response that was abandoned.
             return false;
         }
         if asked > self.asked {
@@ -46,7 +45,7 @@ impl LogPosition {
             if at_ns == self.at_ns && *again > 0 {
                 *again -= 1;
                 if *again == 0 {
-                    // This was the last one that came before the break.
+                    // This was the last line before the interruption.
                     self.again = None;
                 }
                 return false;
@@ -74,7 +73,7 @@ mod tests {
                 assert!(place.passes(0, *at_ns));
                 read.push(number);
             }
-            // The clock went back in between: what is older than the place is not sent again.
+            // The clock went back meanwhile. Lines older than the position are not sent again.
             let from = log.iter().position(|at_ns| *at_ns == place.at_ns()).unwrap_or(0);
             let again = log.iter().enumerate().skip(from);
             read.extend(again.filter(|(_, at_ns)| place.passes(1, **at_ns)).map(|(nth, _)| nth));

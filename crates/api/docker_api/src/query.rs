@@ -1,8 +1,4 @@
-//! The query of a request, and the filters in it.
-//!
-//! Owns: docker's grammar of flags, numbers and filters.
-//! Does not know: which filters a list has; it is told.
-//! Invariant: a filter that a list does not know is refused, never ignored.
+//! Parses query strings and Docker's `filters` parameter. An unknown filter is an error.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +10,7 @@ use types::{ErrorCode, Fault, Labels};
 
 use crate::limits::FILTER_VALUES_MAX;
 
-/// Names and values in their order.
+/// The parameters of a query, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query(Vec<(String, String)>);
 
@@ -29,7 +25,7 @@ impl Query {
         Self(pairs.map(pair).collect())
     }
 
-    /// The first value of that name; empty: none.
+    /// Returns the first value of a parameter, or the empty string.
     #[must_use]
     pub fn get(&self, name: &str) -> &str {
         let found = self.0.iter().find(|(known, _)| known == name);
@@ -40,14 +36,14 @@ impl Query {
         self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// Docker's generous reading: everything is true but these words.
+    /// Parses a boolean leniently, as Docker does: everything but a few words is true.
     #[must_use]
     pub fn flag(&self, name: &str) -> bool {
         let value = self.get(name).trim().to_ascii_lowercase();
         !matches!(value.as_str(), "" | "0" | "no" | "false" | "none")
     }
 
-    /// Its strict one, which some parameters have.
+    /// Parses a boolean strictly, as Docker does for some parameters.
     ///
     /// # Errors
     /// Names the parameter.
@@ -91,10 +87,7 @@ impl Query {
         })
     }
 
-    /// The filters, all of which `known` must name.
-    ///
-    /// # Errors
-    /// They cannot be read, or one is not known.
+    /// Parses the filters. Fails on a key that is not in `known`.
     pub fn filters(&self, known: &[&str]) -> Result<Filters, Fault> {
         let filters = Filters::parse(self.get("filters"))?;
         match filters.0.keys().find(|key| !known.contains(&key.as_str())) {
@@ -107,12 +100,12 @@ impl Query {
     }
 }
 
-/// Values by key: several of one key mean any of them, several keys all of them.
+/// Filter values by key. An object must match every key, and any of each key's values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filters(BTreeMap<String, Vec<String>>);
 
 impl Filters {
-    /// Both of docker's grammars: `{"name":{"a":true}}` and `{"name":["a"]}`.
+    /// Both of Docker's grammars: `{"name":{"a":true}}` and `{"name":["a"]}`.
     fn parse(text: &str) -> Result<Self, Fault> {
         let invalid = || {
             Fault::new(ErrorCode::Invalid, "invalid filter")
@@ -174,7 +167,7 @@ impl Filters {
         self.any(key, |value| value == text)
     }
 
-    /// Pairs that a filter wants, written `key` or `key=value`; an empty value stands for any.
+    /// The `key` or `key=value` pairs of a filter. An empty value matches anything.
     #[must_use]
     pub fn pairs(&self, key: &str) -> Labels {
         let pair = |text: &String| {
@@ -190,7 +183,7 @@ impl Filters {
         self.values(key).iter().all(|wanted| has_label(labels, wanted))
     }
 
-    /// A filter that is yes or no.
+    /// Parses a boolean filter.
     ///
     /// # Errors
     /// Names the filter.
@@ -207,8 +200,8 @@ impl Filters {
     }
 }
 
-/// A moment as docker's clients write it: seconds since the epoch with a fraction, RFC 3339, or a
-/// length of time before now. Milliseconds; zero: not given.
+/// Parses a time as Docker's clients write it: Unix seconds with a fraction, RFC 3339, or a
+/// duration before now. Returns milliseconds, or zero if it is absent.
 ///
 /// # Errors
 /// Names the parameter.
@@ -221,7 +214,7 @@ pub fn moment(query: &Query, name: &str, now: Timestamp) -> Result<u64, Fault> {
     read_moment(text, now).ok_or_else(invalid)
 }
 
-/// The same of the filter `until`.
+/// Like [`moment`], for the `until` filter, which may only be given once.
 ///
 /// # Errors
 /// There are several, or it is no time.
@@ -241,7 +234,7 @@ fn read_moment(text: &str, now: Timestamp) -> Option<u64> {
         return Some(0);
     }
     if let Ok(seconds) = text.parse::<f64>() {
-        // What is before 1970 is before everything.
+        // Times before 1970 become zero.
         return seconds.is_finite().then_some((seconds * 1_000.0) as u64);
     }
     if let Some(ns) = base::time::parse_rfc3339_ns(text) {

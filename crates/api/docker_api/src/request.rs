@@ -1,7 +1,5 @@
-//! One request, as its handler sees it.
-//!
-//! Owns: the parameter of its path, its query, and its body read as JSON.
-//! Does not know: routes. Invariant: a body is read within a time and a size, or refused.
+//! A request as its handler sees it: the path parameter, the query and the JSON body. Reading the
+//! body has a size limit and a timeout.
 
 use bytes::{Bytes, BytesMut};
 use http::{HeaderMap, Method, Request, header};
@@ -21,7 +19,7 @@ use crate::route::spoken;
 /// A request that found its route.
 #[derive(Debug)]
 pub struct ApiRequest {
-    /// Part of the path that stands where the route has `{}`; empty if the route has none.
+    /// The text in place of the route's `{}`. Empty if the route has none.
     pub parameter: String,
     pub query: Query,
     request: Request<Body>,
@@ -50,7 +48,7 @@ impl ApiRequest {
         spoken(&self.request)
     }
 
-    /// `true` if the client reads the output of a terminal unframed, as docker's clients do. The
+    /// `true` if the client reads the output of a terminal unframed, as Docker's clients do. The
     /// command line of version 0.1 reads frames only; it is known by its host name `shoal` and a
     /// missing `Accept` header.
     #[must_use]
@@ -65,7 +63,7 @@ impl ApiRequest {
         self.request.headers()
     }
 
-    /// Notes of whoever took the request, such as its caller.
+    /// Data that the server attached to the request, such as its caller.
     #[must_use]
     pub fn extensions(&self) -> &http::Extensions {
         self.request.extensions()
@@ -83,21 +81,19 @@ impl ApiRequest {
         self.request
     }
 
-    /// The body as it comes.
+    /// The body, as a stream.
     #[must_use]
     pub fn into_body(self) -> Body {
         self.request.into_body()
     }
 
-    /// The body, read as docker's daemon reads it.
-    ///
-    /// # Errors
-    /// It is of another type, too large, too slow or not what is wanted.
+    /// Decodes the body as Docker's daemon does. Fails if it has the wrong content type, or is too
+    /// large, too slow or invalid.
     pub async fn json<T: DeserializeOwned + Default>(&mut self) -> Result<T, Fault> {
         Ok(of_value(self.document().await?)?)
     }
 
-    /// The body as a document.
+    /// Like [`Self::json`], as an untyped value.
     ///
     /// # Errors
     /// It is of another type, too large, too slow or no JSON.

@@ -1,8 +1,7 @@
-//! What a handler leaves of a request's body.
+//! Drains what a handler left unread of a request body, so that a client that is still sending gets
+//! the response instead of a broken pipe.
 //!
-//! Owns: reading it to its end, so that whoever is still writing gets the answer and no broken
-//! pipe. Does not know: who answers. Invariant: neither an answer nor a connection waits for a body
-//! without a bound.
+//! Draining is bounded in time, both before and after the response.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,26 +16,26 @@ use tokio::time::timeout;
 
 use crate::answer::Body;
 
-/// Go's servers, and so docker's, read as much before they answer.
+/// Go's servers, including Docker's, read this much before they respond.
 const BEFORE_ANSWER_BYTES: usize = 256 * 1024;
 const BEFORE_ANSWER: Duration = Duration::from_secs(1);
-/// While a longer one comes, the answer is on its way. Then the connection is closed.
+/// A longer body is drained while the response is sent. After this long the connection is closed.
 const AFTER_ANSWER: Duration = Duration::from_secs(30);
 
-/// Where a body goes that was not read to its end.
+/// Receives a body that was dropped before its end.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rest(Arc<Mutex<Option<Incoming>>>);
 
 impl Rest {
-    /// The request for its handler.
+    /// Wraps the request's body so that it comes back here when dropped.
     pub(crate) fn lend(&self, request: Request<Incoming>) -> Request<Body> {
-        // Who waits for permission to send a body has not begun.
+        // A client that waits for `100 Continue` has not started sending.
         let waits = request.headers().contains_key(header::EXPECT);
         let back = (!waits).then(|| self.clone());
         request.map(|body| Lent { body: Some(body), back }.map_err(Into::into).boxed_unsync())
     }
 
-    /// Reads what was left, once there is an answer.
+    /// Reads what is left, once there is a response.
     pub(crate) async fn read(&self) {
         let left = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(mut body) = left else { return };
@@ -56,7 +55,7 @@ impl Rest {
     }
 }
 
-/// A body that comes back when it is dropped.
+/// A body that is handed back for draining when it is dropped.
 struct Lent {
     body: Option<Incoming>,
     back: Option<Rest>,

@@ -1,7 +1,5 @@
-//! Paths of requests: their versions, and their parameters.
-//!
-//! Owns: which versions are spoken, and the form in which a request goes to other managers.
-//! Does not know: any route. Invariant: a path without a version is one of today's.
+//! Handles API versions and parameters in request paths. A path without a version uses the newest
+//! one.
 
 use http::{HeaderValue, Request};
 use types::{ErrorCode, Fault};
@@ -10,9 +8,8 @@ use crate::answer::Body;
 use crate::limits::{API_VERSION, API_VERSION_MIN, CLUSTER_VERSION};
 use crate::query::decoded;
 
-/// The text in a path where its pattern has `{}`; empty without one, and `None` when the path is
-/// another one. None of docker's paths has more than one parameter, and it may hold `/`, `:` and
-/// `@`.
+/// Matches `path` against `pattern`, and returns the text in place of `{}`, or an empty string if
+/// there is no parameter. Docker's paths have at most one, which may contain `/`, `:` and `@`.
 #[must_use]
 pub fn parameter(pattern: &str, path: &str) -> Option<String> {
     match pattern.split_once("{}") {
@@ -24,10 +21,8 @@ pub fn parameter(pattern: &str, path: &str) -> Option<String> {
     }
 }
 
-/// A path behind its version, `/v1.24` to that of today; a path may have none.
-///
-/// # Errors
-/// Docker's words for a version that is not spoken.
+/// Strips the optional version prefix, such as `/v1.24`. Fails with Docker's message for an
+/// unsupported version.
 pub fn without_version(path: &str) -> Result<&str, Fault> {
     let Some(versioned) = path.strip_prefix("/v") else { return Ok(path) };
     let Some(end) = versioned.find('/') else { return Ok(path) };
@@ -67,14 +62,14 @@ fn read_version(text: &str) -> Option<(u32, u32)> {
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
-/// The version of the API that a client speaks; that of today when it does not say.
+/// The API version that the client uses, or the newest if it doesn't say.
 pub(crate) fn spoken<B>(request: &Request<B>) -> (u32, u32) {
     let said = request.headers().get(SPOKEN).and_then(|value| value.to_str().ok());
     said.and_then(read_version).or_else(|| version_of(request.uri().path())).unwrap_or(API_VERSION)
 }
 
-/// A request as managers of every release take it: in a version that they know, and without a
-/// parameter that says nothing. What its client speaks stands in a header.
+/// Rewrites a request so that managers of every release accept it: with a version they know, and
+/// without no-op parameters. The client's own version is kept in a header.
 #[must_use]
 pub fn for_cluster(mut request: Request<Body>) -> Request<Body> {
     let (path, query) = (request.uri().path(), request.uri().query());

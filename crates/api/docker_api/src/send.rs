@@ -1,8 +1,6 @@
-//! Asking over a connection: for the command, and for a manager that passes a request on.
+//! An HTTP/1 client connection, for the CLI and for managers that forward requests.
 //!
-//! Owns: one HTTP/1 connection, and joining both ends of a request that takes it over.
-//! Does not know: how the connection was made. Invariant: a request that was not sent at all comes
-//! back, so that it may be sent again elsewhere.
+//! A request that was not sent at all is handed back, so that it can be retried elsewhere.
 
 use std::io;
 
@@ -16,14 +14,14 @@ use tokio::io::{AsyncRead, AsyncWrite, copy_bidirectional};
 use crate::answer::Body;
 use crate::hijack::HijackedStream;
 
-/// One connection that answers one request after the other.
+/// One connection that handles requests one at a time.
 #[derive(Debug)]
 pub struct Line(SendRequest<Body>);
 
-/// A request that has no answer.
+/// A request that got no response.
 #[derive(Debug)]
 pub struct Unsent {
-    /// As it was, when nothing of it was sent.
+    /// The request, if none of it was sent.
     pub request: Option<Box<Request<Body>>>,
     pub error: hyper::Error,
 }
@@ -34,7 +32,7 @@ pub(crate) trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Transport for S {}
 
 impl Line {
-    /// Begins to speak; the connection ends with the last user of it.
+    /// Starts HTTP/1 on `stream`. The connection closes when its last user is dropped.
     ///
     /// # Errors
     /// It is broken already.
@@ -71,12 +69,13 @@ impl Line {
         self.0.is_closed()
     }
 
-    /// Waits until another request may be sent; `false`: never again.
+    /// Waits until another request can be sent. Returns `false` if the connection is closed.
     pub async fn ready(&mut self) -> bool {
         self.0.ready().await.is_ok()
     }
 
-    /// Sends a request that takes the connection over: its type, and the connection itself.
+    /// Sends a request that upgrades the connection, and returns the content type and the raw
+    /// stream. If the server doesn't upgrade, returns its response instead.
     ///
     /// # Errors
     /// The answer, when it is another one; a connection that broke.
@@ -99,7 +98,8 @@ impl Line {
         Ok(Ok((kind, TokioIo::new(taken))))
     }
 
-    /// Sends a request, and joins both ends when the answer takes the connection over.
+    /// Sends a request. If the response upgrades the connection, it is spliced with the request's
+    /// own connection.
     ///
     /// # Errors
     /// With the request, when nothing of it was sent.
@@ -116,7 +116,7 @@ impl Line {
             let answers = hyper::upgrade::on(&mut response);
             tokio::spawn(async move {
                 let (Ok(near), Ok(far)) = tokio::join!(asked, answers) else { return };
-                // Either end may close when it likes.
+                // Either end may close at any time.
                 let _ = copy_bidirectional(&mut TokioIo::new(near), &mut TokioIo::new(far)).await;
             });
         }

@@ -1,9 +1,7 @@
-//! One connection, whatever it speaks.
+//! Serves one connection, detecting whether it is HTTP/1 or HTTP/2.
 //!
-//! Owns: telling HTTP/2 from HTTP/1, the limits of both, and upgrades.
-//! Does not know: sockets, TLS, or what is asked.
-//! Invariant: a caller that says nothing, or half a greeting, holds its place for a few seconds
-//! only.
+//! A client that sends nothing, or only part of the HTTP/2 preface, is disconnected after a few
+//! seconds.
 
 use std::convert::Infallible;
 use std::io;
@@ -29,8 +27,7 @@ use crate::send::Transport;
 /// Connection preface of an HTTP/2 client (RFC 9113, section 3.4).
 const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Answers what comes on `stream` until it ends. The stream itself lives on after that when a
-/// request has taken it over.
+/// Serves requests on `stream` until it closes. A hijacked stream lives on after this returns.
 ///
 /// # Errors
 /// The connection broke, or the caller said nothing.
@@ -56,7 +53,7 @@ async fn serve_connection(mut stream: Box<dyn Transport>, answer: Handler) -> io
     let (head, is_http2) = timeout(SILENCE_MAX, greeting(&mut stream)).await.map_err(late)??;
     let stream = TokioIo::new(PeekedStream { head, stream });
     let service = service_fn(move |request: Request<Incoming>| {
-        // Streams of HTTP/2 end one by one.
+        // HTTP/2 can close a single stream, so it needs no draining.
         let rest = (request.version() != Version::HTTP_2).then(Rest::default);
         let answered = answer(match &rest {
             Some(rest) => rest.lend(request),
@@ -96,7 +93,7 @@ pub fn is_grpc<B>(request: &Request<B>) -> bool {
         && kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// The first bytes, as many as tell one protocol from the other.
+/// Reads just enough bytes to tell HTTP/2 from HTTP/1.
 async fn greeting(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(Bytes, bool)> {
     let mut head = Vec::with_capacity(GREETING.len());
     while head.len() < GREETING.len() {

@@ -1,14 +1,11 @@
-//! The facts of one moment.
-//!
-//! Owns: what can be told. Does not know: how it is written.
-//! Invariant: what is not known is absent, never zero.
+//! The values that a scrape reports. An unknown value is left out, never reported as zero.
 
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use types::{ClusterId, EncryptionBackend, NodeId, NodeState, TaskState};
 
-/// Facts that a node reports in its metrics.
+/// Everything that a node reports in one scrape.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
     pub build: BuildFacts,
@@ -20,7 +17,7 @@ pub struct Facts {
     pub encryption: Option<EncryptionFacts>,
 }
 
-/// Which program it is.
+/// The version of the binary.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BuildFacts {
     pub version: &'static str,
@@ -69,11 +66,11 @@ pub struct VolumeFacts {
     pub round_bytes: Option<u64>,
     /// Bound of the writes that its last failover lost.
     pub loss: Option<u64>,
-    /// `volume ls` has something to say about it.
+    /// `volume ls` shows a status for it.
     pub has_status: bool,
 }
 
-/// Counts of times since the manager began.
+/// A latency histogram since the manager started.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Latency {
     /// By upper bound in seconds; the last one is infinite.
@@ -82,18 +79,18 @@ pub struct Latency {
     pub sum: f64,
 }
 
-/// A node's end of encrypted networks.
+/// A node's WireGuard state.
 #[derive(Clone, Debug, Default)]
 pub struct EncryptionFacts {
     /// Backend that encrypts, the kernel or user space; `None` before it was ever needed.
     pub backend: Option<EncryptionBackend>,
     /// The newest generation of keys that is used towards every peer; `None`: there is no key.
     pub generation: Option<u32>,
-    /// One of each generation that this node has a key of.
+    /// One per key generation that this node has.
     pub tunnels: Vec<TunnelFacts>,
     /// Packets of encrypted networks that came to the host unencrypted, and were dropped.
     pub clear_received: u64,
-    /// The same of those that would have left it.
+    /// Likewise for packets that would have left the host.
     pub clear_sent: u64,
     /// Packets that came through the tunnel with the identifier of a network that their sender is
     /// not on, and were dropped.
@@ -115,7 +112,7 @@ pub struct TunnelFacts {
 pub struct PeerFacts {
     pub node: NodeId,
     pub hostname: String,
-    /// It is sent to through this device.
+    /// Traffic to the peer goes through this device.
     pub in_use: bool,
     /// `None`: there was none.
     pub last_handshake: Option<SystemTime>,

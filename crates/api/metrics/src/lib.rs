@@ -1,9 +1,6 @@
-//! What a node tells Prometheus: a few facts, as text, over plain HTTP.
+//! The Prometheus endpoint: renders a node's metrics as text, and serves them over plain HTTP.
 //!
-//! Owns: names, help and units of the metrics, the two text formats, the port and its bounds.
-//! Does not know: where the facts come from.
-//! Invariant: a scrape tells of what is there at that moment and nothing else: of a peer that is
-//! gone there are no series.
+//! Each scrape reflects only the current state, so a peer that is gone has no series.
 
 mod facts;
 mod server;

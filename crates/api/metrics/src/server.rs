@@ -1,9 +1,5 @@
-//! The port: a small HTTP server of one page.
-//!
-//! Owns: what is answered to whom, how many at a time, how long each may take.
-//! Does not know: what the page says.
-//! Invariant: a reader that is slow, or says nothing, holds one of a few places for a bounded
-//! time, and nothing else.
+//! A small HTTP server for the metrics page. Connections are limited in number and duration, so a
+//! slow client can't affect the daemon.
 
 use std::convert::Infallible;
 use std::io;
@@ -27,11 +23,11 @@ use tokio::time::timeout;
 use crate::facts::Facts;
 use crate::text::{Format, text};
 
-/// The facts cannot be had now, and why.
+/// Why the metrics can't be collected now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unavailable(pub String);
 
-/// A port that listens already.
+/// A metrics port that is already listening.
 #[derive(Debug)]
 pub struct Server {
     listener: TcpListener,
@@ -48,7 +44,7 @@ impl Server {
         Ok(Self { listener, address })
     }
 
-    /// With the port that was given for 0.
+    /// The bound address, including the port that was chosen for 0.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
@@ -65,7 +61,7 @@ impl Server {
         let mut connections = JoinSet::new();
         loop {
             let accepted = async {
-                // Whoever is too many waits in the kernel's queue.
+                // Excess clients wait in the kernel's queue.
                 let place = Arc::clone(&places).acquire_owned().await;
                 (place, self.listener.accept().await)
             };
@@ -93,7 +89,7 @@ impl Server {
     }
 }
 
-/// One request a connection.
+/// Serves one request per connection.
 async fn serve<F, R>(stream: TcpStream, facts: Arc<F>)
 where
     F: Fn() -> R + Send + Sync + 'static,
@@ -158,15 +154,15 @@ fn with_type(status: StatusCode, kind: &'static str, body: Bytes) -> Response<Fu
     response
 }
 
-/// Connections at a time: a few servers of Prometheus, and somebody who looks.
+/// Enough for a few Prometheus servers and a person.
 const CONNECTIONS_MAX: usize = 16;
-/// From the beginning of a connection to the end of its request's head.
+/// From the start of a connection to the end of the request headers.
 const HEADERS_LIMIT: Duration = Duration::from_secs(5);
 const HEADERS_MAX: usize = 64;
 const BUFFER_BYTES_MAX: usize = 16 * 1024;
-/// Until the facts are there.
+/// How long collecting the metrics may take.
 const FACTS_LIMIT: Duration = Duration::from_secs(5);
-/// For all of it, also for a reader that reads slowly; Prometheus' own is 10 s.
+/// For the whole connection, including a slow reader. Prometheus' own timeout is 10 s.
 const CONNECTION_LIMIT: Duration = Duration::from_secs(20);
 /// After a connection that could not be taken.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

@@ -1,7 +1,5 @@
-//! The facts as text.
-//!
-//! Owns: the name, type, unit and help of every metric.
-//! Does not know: who reads it. Invariant: a name that Docker has means what it means there.
+//! Renders the metrics, with the name, type, unit and help text of each. A metric that Docker also
+//! has means the same here.
 
 use std::fmt;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -20,7 +18,7 @@ use crate::facts::{
     VolumeFacts,
 };
 
-/// How it is written.
+/// The exposition format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
     /// OpenMetrics 1.0.
@@ -48,7 +46,7 @@ impl Format {
     }
 }
 
-/// The facts in a format.
+/// Renders the metrics in the given format.
 ///
 /// # Errors
 /// None that memory does not make: the writer takes everything.
@@ -320,7 +318,7 @@ impl Writer<'_> {
         self.family(name, help, Some(unit), MetricType::Counter, samples, ConstCounter::new)
     }
 
-    /// Without samples there is no family.
+    /// A family without samples is left out.
     fn family<V, M: EncodeMetric>(
         &mut self,
         name: &str,

@@ -1,8 +1,6 @@
-//! The service `Control`: the cluster, as programs of the first release ask for it.
+//! The legacy `Control` service, which manages the cluster.
 //!
-//! Owns: its messages, and forwarding a call whole to the leader.
-//! Does not know: how a change is checked or made.
-//! Invariant: on a worker no call reaches a manager, and what a manager has sent is not forwarded.
+//! Followers forward calls to the leader, but never twice. Workers don't forward at all.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -30,8 +28,8 @@ use crate::caller::caller_of;
 use crate::routes::for_services;
 use crate::server::Server;
 
-/// Answers a call on the leader; another manager forwards it, or answers a question from its own
-/// copy when nobody leads.
+/// Handles a call on the leader. A follower forwards it, or answers a read from its own copy if
+/// there is no leader.
 pub(super) async fn answer(
     server: &Server,
     forwarded: bool,
@@ -125,14 +123,14 @@ struct ControlApi {
 }
 
 impl ControlApi {
-    /// The state for a question.
+    /// The state for a read.
     async fn read(&self) -> Result<(Snapshot, v1::Freshness), Fault> {
         let (view, Freshness { leader_known, behind }) = self.cluster.read().await?;
         let index = view.index();
         Ok((view, v1::Freshness { leader_known, behind_ms: behind.0, index }))
     }
 
-    /// A turn with the state as it is now, for a change or for what it has led to.
+    /// Starts a request on the current state, for a write or to read its result.
     fn turn(&self) -> Turn {
         self.cluster.turn(self.cluster.snapshot(), self.caller.clone())
     }

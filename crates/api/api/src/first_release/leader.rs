@@ -1,8 +1,6 @@
-//! A leader of the first release, as the other managers write to it.
+//! Sends writes, log requests and network checks to a leader that still runs the first release.
 //!
-//! Owns: the call for each change that this release had, and for logs and checks.
-//! Does not know: checks, which both sides make.
-//! Invariant: what has no call is refused, and nothing of it is done.
+//! A change that release has no call for is rejected completely.
 
 use base::Id;
 use futures::StreamExt as _;
@@ -19,7 +17,7 @@ use wire::{bytes_of, fault_of};
 
 use super::views;
 
-/// The leader, while a cluster is upgraded from that release.
+/// A client for the leader, while a cluster is upgraded from the first release.
 pub(crate) struct Leader {
     client: ControlClient<Channel>,
     view: Snapshot,
@@ -38,7 +36,7 @@ impl Leader {
             Change::AddAddressPools(pools) => Some(pools.clone()),
             _ => None,
         });
-        // The others of one write are what the leader adds by itself.
+        // The leader adds the other changes of a write itself.
         let Some(first) = changes.into_iter().next() else { return Ok(None) };
         match first {
             Change::CreateService { spec, .. } => {

@@ -1,8 +1,5 @@
-//! The service `Local` of the daemon's socket.
-//!
-//! Owns: answers about this node, its membership and its images.
-//! Does not know: the cluster's state, beyond counts for `info`.
-//! Invariant: works whether or not the node is part of a cluster.
+//! The legacy `Local` service: this node's info, membership and images. It works with or without a
+//! cluster.
 
 use std::pin::Pin;
 use std::sync::Arc;

@@ -1,7 +1,4 @@
-//! Objects of the cluster in the messages of the first release.
-//!
-//! Owns: the shape of its lists. Does not know: calls.
-//! Invariant: secrets of the cluster never get here.
+//! Converts cluster objects to the legacy gRPC messages. Cluster secrets are never included.
 
 use dispatch::{Hindrances, KeyLag};
 use manager::ClusterApi;
@@ -71,7 +68,7 @@ pub(super) fn task(view: &Snapshot, task: &Task) -> v1::TaskView {
 
 pub(super) fn is_task_listed(view: &Snapshot, request: &v1::ListTasksRequest, task: &Task) -> bool {
     let desired = |task: &Task| match task.desired {
-        // Docker lists what is to be removed as shut down.
+        // Docker lists tasks that are to be removed as shut down.
         TaskState::Remove => TaskState::Shutdown as i32,
         desired => desired as i32,
     };
@@ -102,7 +99,7 @@ pub(super) fn is_network_listed(
         && (request.names.is_empty() || request.names.iter().any(named))
         && one_of(&request.drivers, network.spec.driver.name())
         && one_of(&request.scopes, "swarm")
-        // Docker counts the ingress network among those that users made.
+        // Docker counts the ingress network as a custom network.
         && one_of(&request.types, "custom")
         && has_labels(&network.spec.labels, &request.labels)
         && request.dangling.is_none_or(|dangling| dangling != view.is_network_used(network.id))

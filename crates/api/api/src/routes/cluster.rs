@@ -1,8 +1,6 @@
-//! Handlers of the managers.
+//! Handlers for the cluster's objects, which run on a manager.
 //!
-//! Owns: docker's JSON for the cluster's objects. Does not know: which manager answers.
-//! Invariant: a handler reads the state that it is given, and changes it by the typed calls of
-//! [`manager::Turn`].
+//! A handler reads the snapshot that it is given, and makes changes through [`manager::Turn`].
 
 mod absent;
 pub(crate) mod check;

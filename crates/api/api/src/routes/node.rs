@@ -1,7 +1,4 @@
-//! Handlers of the node that is asked.
-//!
-//! Owns: what they share. Does not know: the table.
-//! Invariant: a change is carried through though its caller goes away.
+//! Handlers that run on the node which receives the request, and their shared helpers.
 
 pub(crate) mod archive;
 pub(crate) mod builds;
@@ -27,7 +24,7 @@ use types::{ErrorCode, Fault};
 
 use crate::server::about;
 
-/// The fault of a container or image, for a client.
+/// Converts a runtime error for a client.
 pub(crate) fn fault(error: &RuntimeError) -> Fault {
     let code = match error {
         RuntimeError::ImageMissing { .. } | RuntimeError::NoContainer { .. } => ErrorCode::NotFound,
@@ -40,7 +37,7 @@ pub(crate) fn fault(error: &RuntimeError) -> Fault {
     Fault::new(code, base::chain(error).to_string())
 }
 
-/// A fault without the field or step before its text, and with docker's status.
+/// Like [`fault`], without the field or step before the message, and with Docker's status.
 fn bare_fault(error: RuntimeError) -> Fault {
     match error {
         RuntimeError::Invalid { problem, .. } => Fault::new(ErrorCode::Invalid, problem),
@@ -49,7 +46,7 @@ fn bare_fault(error: RuntimeError) -> Fault {
     }
 }
 
-/// Carries a change through though its caller goes away.
+/// Runs a change on its own task, so that it completes even if the client disconnects.
 pub(crate) async fn finish<T: Send + 'static>(
     work: impl Future<Output = Result<T, Fault>> + Send + 'static,
 ) -> Result<T, Fault> {

@@ -1,7 +1,7 @@
-//! Questions that the leader asks of every node: usage and volumes.
+//! Queries that the leader sends to every node, for usage and volumes, and the nodes' handlers for
+//! them.
 //!
-//! Owns: both ends of them. Does not know: how usage is measured.
-//! Invariant: a node that does not answer in time is named, and fails no request.
+//! A node that doesn't respond in time is listed in the response, but doesn't fail the request.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,12 +1,10 @@
-//! A check of the paths between nodes.
-//!
-//! Owns: its lines. Does not know: how a path is looked at.
+//! The lines that `/shoal/networks/check` streams.
 
 use serde::{Deserialize, Serialize};
 
 use super::{TunnelStatus, is_default};
 
-/// One line: how far the check is, or a path.
+/// A progress update or one path.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct CheckLine {
@@ -34,7 +32,7 @@ pub struct CheckedPath {
     pub network: String,
     pub node: String,
     pub peer: String,
-    /// Of the peer's data path.
+    /// The peer's data path address.
     pub address: String,
     pub loss_percent: u32,
     pub round_trip_us: u64,

@@ -1,7 +1,5 @@
-//! Containers of a node.
-//!
-//! Owns: their shape in a list, and the settings that only the spec of a task says.
-//! Does not know: whose task it is. Invariant: what is shown of a container is never taken away.
+//! Containers as listed, and the settings of a task's container that only its spec knows. Released
+//! fields are never removed.
 
 use std::collections::BTreeMap;
 
@@ -52,8 +50,8 @@ pub struct ContainerState {
     pub finished_at: String,
 }
 
-/// Adds to a container that is shown by itself what its task was made with. Its configuration for
-/// the kernel says less: not which capabilities were asked for, or how it is stopped.
+/// Adds a task's settings to its inspected container. The OCI config lacks some, such as the
+/// requested capabilities and the stop signal.
 pub fn add_settings(shown: &mut Value, spec: &TaskSpec) {
     let container = json!(spec.container);
     let driver = spec.log_driver.clone().unwrap_or_default();

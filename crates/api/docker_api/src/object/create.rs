@@ -1,8 +1,7 @@
-//! The body of `POST /containers/create`, which `inspect` shows again.
+//! The body of `POST /containers/create`: Docker's `Config` and `HostConfig`, including the loose
+//! forms that clients send.
 //!
-//! Owns: every field of docker's `Config` and `HostConfig`, and the loose forms that clients send.
-//! Does not know: which values are valid, or their effect.
-//! Invariant: nodes store these types, so a field keeps its name and type.
+//! Nodes store these types, so a field must keep its name and type.
 
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
@@ -14,7 +13,7 @@ use types::{DeviceMapping, Healthcheck, Labels, Mount, Ulimit};
 use super::is_default;
 use crate::{BadJson, of_value};
 
-/// A list or map as Go has it: `null` until somebody gives it, which differs from an empty one.
+/// A Go slice or map, for which `null` differs from empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Nullable<T> {
     value: T,
@@ -132,7 +131,7 @@ pub struct Config {
     pub entrypoint: Words,
     #[serde(skip_serializing_if = "is_default")]
     pub network_disabled: bool,
-    /// Of the first network; clients before API 1.44 say it here.
+    /// For the first network. Clients before API 1.44 send it here.
     #[serde(skip_serializing_if = "is_default")]
     pub mac_address: String,
     #[serde(skip_serializing_if = "is_default")]
@@ -162,7 +161,7 @@ impl Config {
         of_value(body)
     }
 
-    /// The program and its arguments.
+    /// The command and its arguments.
     #[must_use]
     pub fn command(&self) -> Vec<String> {
         [self.entrypoint.as_slice(), &self.cmd].concat()
@@ -298,7 +297,7 @@ pub struct DeviceRate {
     pub rate: u64,
 }
 
-/// As [`types::DeviceRequest`], with the empty fields that docker shows.
+/// As [`types::DeviceRequest`], with the empty fields that Docker shows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct DeviceRequest {

@@ -1,7 +1,4 @@
-//! `Secret` and `Config`, which have the same shape.
-//!
-//! Owns: both as they are shown and asked for.
-//! Does not know: who uses them. Invariant: the content of a secret is never shown.
+//! `Secret` and `Config`, which have the same shape. A secret's content is never returned.
 
 use base::Timestamp;
 use base64::Engine as _;
@@ -33,7 +30,7 @@ pub struct DataSpec {
     /// In base64; `None` in an update: as it was.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data: Option<String>,
-    /// Of secrets that something else keeps.
+    /// For secrets that are stored externally.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub driver: Option<Driver>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,6 +1,4 @@
-//! Events.
-//!
-//! Owns: their shape. Does not know: what happened.
+//! The objects that `/events` streams.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,6 @@
-//! Images.
+//! Images as listed and inspected, and the progress lines of a pull.
 //!
-//! Owns: their shape in lists and alone, and the lines of a pull.
-//! Does not know: layers. Invariant: names are docker's short ones: `nginx:1`, not
-//! `docker.io/library/nginx:1`.
+//! Names use Docker's short form: `nginx:1`, not `docker.io/library/nginx:1`.
 
 use std::collections::BTreeMap;
 
@@ -68,7 +66,7 @@ pub struct History {
     pub comment: String,
 }
 
-/// A name as people write it: docker's own registry, and its `library`, are understood.
+/// Shortens a reference by dropping `docker.io` and `library`.
 #[must_use]
 pub fn familiar(reference: &str) -> &str {
     match reference.strip_prefix("docker.io/") {
@@ -113,13 +111,13 @@ pub struct ErrorDetail {
 }
 
 impl Progress {
-    /// One line of words.
+    /// A line with only a status message.
     #[must_use]
     pub fn status(status: impl Into<String>) -> Self {
         Self { status: status.into(), ..Self::default() }
     }
 
-    /// The last line of what failed.
+    /// The last line of a failed operation.
     #[must_use]
     pub fn failed(message: impl Into<String>) -> Self {
         let message = message.into();
@@ -127,7 +125,7 @@ impl Progress {
         Self { error: message, error_detail, ..Self::default() }
     }
 
-    /// How far a part is.
+    /// The progress of one layer.
     #[must_use]
     pub fn of(id: String, status: String, current: u64, total: u64) -> Self {
         Self { id, status, detail: Some(Detail { current, total }), ..Self::default() }

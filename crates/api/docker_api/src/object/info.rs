@@ -1,6 +1,4 @@
-//! `GET /info` and `GET /version`.
-//!
-//! Owns: what a daemon says of itself. Does not know: where it is read.
+//! The responses of `GET /info` and `GET /version`.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +55,7 @@ pub struct Info {
     pub swarm: LocalSwarm,
     pub security_options: Vec<String>,
     pub warnings: Vec<String>,
-    /// Ours; `server_version` is that of the docker whose features the API has.
+    /// Shoal's version. `server_version` is the Docker version whose features the API has.
     pub shoal_version: String,
     /// Where metrics are served; empty: nowhere.
     #[serde(skip_serializing_if = "is_default")]

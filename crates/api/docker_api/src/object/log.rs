@@ -1,7 +1,5 @@
-//! Details of a log's lines.
-//!
-//! Owns: which pairs a task's log options choose, and how docker writes them before a line.
-//! Does not know: lines. Invariant: a pair that is not there is left out.
+//! The details that Docker prints before a log line, as selected by a task's log options. Missing
+//! keys are left out.
 
 use types::TaskSpec;
 
@@ -27,7 +25,7 @@ pub fn log_attributes(spec: &TaskSpec) -> Vec<(String, String)> {
     all.filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
 }
 
-/// Formats the details that stand before a log line, with the space behind them.
+/// Formats the details before a log line, with a trailing space.
 #[must_use]
 pub fn log_details(mut pairs: Vec<(&str, &str)>) -> String {
     pairs.sort_unstable();

@@ -1,8 +1,6 @@
-//! The JSON of objects, in docker's shape.
+//! The JSON objects of the API, shared by the daemon and its clients.
 //!
-//! Owns: their fields, for whoever writes and whoever reads them.
-//! Does not know: where they come from. Invariant: fields that are not docker's are additions:
-//! nothing of docker's has another meaning.
+//! Shoal only adds fields. None of Docker's fields has a different meaning.
 
 mod check;
 mod container;
@@ -49,7 +47,7 @@ pub use task::{AttachedNetwork, Attachment, ContainerStatus, PortStatus, Task, T
 pub use types::{container_id, container_id_of, task_of_container};
 pub use volume::{ClusterBackupStatus, ClusterVolume, UNREADABLE_HEADER};
 
-/// Version of an object, which an update must name.
+/// The version of an object, which an update must specify.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct Index {

@@ -1,8 +1,6 @@
-//! `Network`, and what makes and joins one.
+//! `Network`, and the bodies that create, connect and disconnect one.
 //!
-//! Owns: a network as it is shown, whoever it belongs to, and the body that asks for one.
-//! Does not know: who is on it; it is told. Invariant: what the managers gave it (identifier, MTU)
-//! stands among its options, as docker's.
+//! As in Docker, the allocated VNI and MTU are shown among the options.
 
 use std::collections::BTreeMap;
 
@@ -37,14 +35,14 @@ pub struct Network {
     pub config_only: bool,
     pub options: BTreeMap<String, String>,
     pub labels: Labels,
-    /// Those of the node that answers, by id.
+    /// The containers on the responding node, by ID.
     pub containers: BTreeMap<String, Container>,
     #[serde(skip_serializing_if = "is_default")]
     pub peers: Vec<NetworkPeer>,
     /// By name.
     #[serde(skip_serializing_if = "is_default")]
     pub services: BTreeMap<String, NetworkService>,
-    /// Of an encrypted network: the tunnels of the node that answers.
+    /// For an encrypted network, the responding node's tunnels.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tunnels: Option<Vec<TunnelStatus>>,
     /// Use of the addresses, when one network of a node is asked for.
@@ -124,7 +122,7 @@ pub struct Container {
     pub ipv6_address: String,
 }
 
-/// A node that takes part.
+/// A node on the network.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct NetworkPeer {
@@ -142,7 +140,7 @@ pub struct NetworkPeer {
     pub encryption: Option<PeerKeys>,
 }
 
-/// A node's end of encrypted networks.
+/// A node's WireGuard state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct PeerKeys {
@@ -174,7 +172,7 @@ pub struct TunnelStatus {
 }
 
 impl From<TunnelCheck> for TunnelStatus {
-    /// To whom it leads is said by whoever knows.
+    /// The caller fills in the peer.
     fn from(check: TunnelCheck) -> Self {
         Self {
             encryption: check.backend.name().to_owned(),
@@ -194,7 +192,7 @@ impl From<TunnelCheck> for TunnelStatus {
 pub struct NetworkService {
     #[serde(rename = "VIP")]
     pub vip: String,
-    /// Of each family.
+    /// One per address family.
     #[serde(rename = "VIPs")]
     pub vips: Vec<String>,
     /// Such as `Target: 80, Publish: 8080`.
@@ -288,7 +286,7 @@ impl NetworkRequest {
         let driver = match self.driver.as_str() {
             "" | "default" => NetworkDriver::Bridge,
             name => NetworkDriver::from_name(name).ok_or_else(|| {
-                // Docker's words.
+                // Docker's message.
                 let message = format!("could not find plugin {name} in v1 plugin registry");
                 Fault::invalid("--driver", message)
             })?,
@@ -303,7 +301,7 @@ impl NetworkRequest {
             return Err(Fault::invalid("--ipam-opt", message));
         }
         if self.enable_ipv4 == Some(false) && !self.enable_ipv6.unwrap_or(false) && of_cluster {
-            // Docker's words, which are true without IPv6 here.
+            // Docker's message, which here applies to networks without IPv6.
             let message = "IPv4 cannot be disabled in a Swarm scoped network without IPv6";
             return Err(Fault::invalid("--ipv4", message));
         }
@@ -368,10 +366,7 @@ pub struct EndpointConfig {
 }
 
 impl EndpointConfig {
-    /// Refuses by name what this version does not do.
-    ///
-    /// # Errors
-    /// Names the option.
+    /// Fails with an error that names any unsupported option.
     pub fn refuse_absent(&self) -> Result<(), Fault> {
         let wanted = [
             ("--link", !self.links.is_empty()),

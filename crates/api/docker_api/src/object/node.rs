@@ -1,7 +1,4 @@
-//! `Node`.
-//!
-//! Owns: a node as it is shown. Does not know: who leads; it is told.
-//! Invariant: `ManagerStatus` is there on managers only.
+//! `Node`. Only managers have a `ManagerStatus`.
 
 use std::collections::BTreeMap;
 
@@ -72,7 +69,7 @@ pub struct Plugin {
     pub name: String,
 }
 
-/// The root of trust. A node whose is the cluster's is `Ready` to docker's command.
+/// A root of trust. The Docker CLI shows a node as `Ready` if its root equals the cluster's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct CertificateInfo {
@@ -103,7 +100,7 @@ pub struct NodeManager {
     pub addr: String,
 }
 
-/// A node's end of encrypted networks; keys are public halves.
+/// A node's WireGuard state, with public keys only.
 #[must_use]
 pub fn keys_of(said: &NodeEncryption) -> PeerKeys {
     let key = |(generation, key): (&u32, &types::NetworkKey)| {

@@ -1,7 +1,4 @@
-//! Resources of nodes and tasks, among them those that docker has no name for.
-//!
-//! Owns: docker's shape of generic resources: some have names, others are counted.
-//! Does not know: who has which. Invariant: what was read is written in the same way.
+//! Docker's JSON for node and task resources, including named and counted generic resources.
 
 use std::collections::BTreeMap;
 

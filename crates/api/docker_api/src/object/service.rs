@@ -1,8 +1,7 @@
-//! `Service`.
+//! `Service`, and the defaults that Docker fills into its spec.
 //!
-//! Owns: a service as it is shown, and docker's defaults for what its spec leaves out.
-//! Does not know: tasks. Invariant: `Version.Index` is that of the last change by a user, so that a
-//! report of a node never makes an update out of date.
+//! `Version.Index` is that of the last change by a user, so a node's report never makes an update
+//! stale.
 
 use std::sync::Arc;
 
@@ -37,10 +36,10 @@ pub struct Service {
     /// Why it is not as wanted.
     #[serde(skip_serializing_if = "is_default")]
     pub reasons: Vec<Reason>,
-    /// Of its template: tasks that run it have the same.
+    /// The revision of its task template, which its up-to-date tasks share.
     #[serde(skip_serializing_if = "is_default")]
     pub revision: u64,
-    /// Of a job.
+    /// Only for jobs.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job_status: Option<JobStatus>,
 }
@@ -49,7 +48,7 @@ pub struct Service {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct JobStatus {
-    /// Its tasks have the same.
+    /// The run's tasks have the same value.
     pub job_iteration: Index,
     #[serde(with = "time", skip_serializing_if = "is_default")]
     pub last_execution: Timestamp,
@@ -57,7 +56,7 @@ pub struct JobStatus {
     pub completed_at: Timestamp,
 }
 
-/// The networks stand beside the template too: older clients look for them there.
+/// Also writes the networks next to the template, where older clients look for them.
 fn with_networks<S: Serializer>(spec: &ServiceSpec, serializer: S) -> Result<S::Ok, S::Error> {
     #[derive(Serialize)]
     struct SpecWithNetworks<'a> {
@@ -120,7 +119,7 @@ pub struct Reason {
     pub since: Timestamp,
 }
 
-/// The spec with what docker's `insertDefaults` fills in.
+/// The spec with what Docker's `insertDefaults` fills in.
 #[must_use]
 pub fn with_defaults(spec: &ServiceSpec) -> ServiceSpec {
     let mut spec = spec.clone();
@@ -228,7 +227,7 @@ mod tests {
         shown
     }
 
-    /// Tools compare what they asked for with what is there.
+    /// Tools compare the spec they sent with the one they read back.
     #[test]
     fn what_was_left_out_is_left_out_again_and_what_was_written_is_not() {
         for given in [

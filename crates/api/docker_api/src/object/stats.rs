@@ -1,7 +1,4 @@
-//! What a container uses, as docker writes it.
-//!
-//! Owns: the shape, and the figures that clients work out of it.
-//! Does not know: where the numbers come from.
+//! Docker's container statistics, and the figures that clients compute from them.
 
 use std::collections::BTreeMap;
 
@@ -55,7 +52,7 @@ pub struct BlkioEntry {
 #[serde(default)]
 pub struct Cpu {
     pub cpu_usage: CpuUsage,
-    /// Of the node, in nanoseconds, idle time included.
+    /// The whole node's CPU time in nanoseconds, including idle time.
     #[serde(skip_serializing_if = "super::is_default")]
     pub system_cpu_usage: u64,
     #[serde(skip_serializing_if = "super::is_default")]
@@ -104,7 +101,7 @@ pub struct Interface {
 }
 
 impl ContainerStats {
-    /// Of one processor, between both readings.
+    /// CPU usage between the two readings, where 100 is one core.
     #[must_use]
     pub fn cpu_percent(&self) -> f64 {
         let (now, before) = (&self.cpu_stats, &self.precpu_stats);
@@ -116,7 +113,7 @@ impl ContainerStats {
         100.0 * f64::from(now.online_cpus.max(1)) * used as f64 / passed as f64
     }
 
-    /// Without files that the kernel only keeps for later, as docker's command counts it.
+    /// Memory usage without reclaimable page cache, as the Docker CLI counts it.
     #[must_use]
     pub fn memory_used(&self) -> u64 {
         without_cache(self.memory_stats.usage, &self.memory_stats.stats)

@@ -1,8 +1,4 @@
-//! `Swarm`, and what makes and joins one.
-//!
-//! Owns: docker's nested form of the cluster's settings.
-//! Does not know: their bounds. Invariant: what is left out or zero is the default, in both
-//! directions.
+//! `Swarm`, and the bodies of init, join and unlock. An omitted or zero setting means the default.
 
 use base::{Millis, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -35,7 +31,7 @@ pub struct Swarm {
     pub network_key_generation: u32,
     /// Format level that every manager can read.
     pub format_level: u32,
-    /// Of a manager, for the command that is shown with a token.
+    /// A manager's address, for the join command that is shown with a token.
     #[serde(skip_serializing_if = "is_default")]
     pub join_address: String,
 }
@@ -47,11 +43,11 @@ pub struct JoinTokens {
     pub manager: String,
 }
 
-/// How far the nodes are with their keys of encrypted networks.
+/// The progress of a WireGuard key rotation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct NetworkKeys {
-    /// Of the keys that nodes should have.
+    /// The key generation that nodes should have.
     pub generation: u32,
     /// Nodes that are ready, and nodes that are not: they change their keys when they are back.
     pub live: u32,
@@ -137,13 +133,13 @@ pub struct EncryptionConfig {
     pub auto_lock_managers: bool,
 }
 
-/// Raft setting that docker shows and nothing here follows: Raft has times of its own.
+/// Raft setting that Docker shows and nothing here follows: Raft has times of its own.
 const ELECTION_TICK: u64 = 10;
 const HEARTBEAT_TICK: u64 = 1;
 const SLOW_FOLLOWERS: u64 = 500;
 const NANOS: u64 = 1_000_000;
 
-/// Never zero, which would ask for the default: a length of nothing is for the checks to refuse.
+/// Never returns zero, which would select the default. Validation rejects a zero duration instead.
 fn nanos(length: Millis) -> u64 {
     length.0.saturating_mul(NANOS).max(1)
 }
@@ -176,10 +172,7 @@ impl From<&ClusterSpec> for SwarmSpec {
 }
 
 impl SwarmSpec {
-    /// Refuses by name what this version does not do.
-    ///
-    /// # Errors
-    /// Names the field.
+    /// Fails with an error that names any unsupported field.
     pub fn refuse_absent(&self) -> Result<(), Fault> {
         let absent = |field: &str, message: &str| {
             let fault = Fault::invalid(field, format!("{message} not supported by this version"));
@@ -200,7 +193,7 @@ impl SwarmSpec {
         Ok(())
     }
 
-    /// The same over what a cluster has: what is left out stays.
+    /// Applies the request to existing settings, keeping those that it omits.
     #[must_use]
     pub fn over_known(mut self, known: &ClusterSpec) -> ClusterSpec {
         let there = Self::from(known);
@@ -225,8 +218,8 @@ impl SwarmSpec {
         ClusterSpec { entries_kept: given.entries_kept.or(known.entries_kept), ..given }
     }
 
-    /// The settings that are meant: defaults for what is left out. What docker has no word for
-    /// stays as it is.
+    /// Converts the request, with defaults for omitted settings. Settings that Docker doesn't have
+    /// are taken from `known`.
     #[must_use]
     pub fn over(self, known: &ClusterSpec) -> ClusterSpec {
         let defaults = ClusterSpec::default();

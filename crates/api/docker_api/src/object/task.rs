@@ -1,7 +1,4 @@
-//! `Task`.
-//!
-//! Owns: a task as it is shown. Does not know: where its spec is kept; it is given.
-//! Invariant: `Slot` is left out on tasks of global services, as docker's.
+//! `Task`. As in Docker, tasks of global services have no `Slot`.
 
 use std::sync::Arc;
 
@@ -33,17 +30,17 @@ pub struct Task {
     pub desired_state: String,
     #[serde(skip_serializing_if = "is_default")]
     pub networks_attachments: Vec<Attachment>,
-    /// Of its service's template that it runs.
+    /// The revision of the service's template that it runs.
     #[serde(skip_serializing_if = "is_default")]
     pub revision: u64,
     #[serde(skip_serializing_if = "is_default")]
     pub service_name: String,
     #[serde(skip_serializing_if = "is_default")]
     pub node_name: String,
-    /// Of a job's task: the run that it belongs to.
+    /// For a job's task, the run that it belongs to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub job_iteration: Option<Index>,
-    /// Those that it was given.
+    /// The generic resources that it was assigned.
     #[serde(skip_serializing_if = "is_default")]
     pub generic_resources: Vec<GenericResource>,
 }

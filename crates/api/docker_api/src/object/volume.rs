@@ -1,7 +1,5 @@
-//! Volumes of all nodes, which docker's API has no list of.
-//!
-//! Owns: one row of that list. Does not know: where its figures come from.
-//! Invariant: ages are durations, so that the reader's clock does not count.
+//! Shoal's list of the volumes of all nodes, which Docker's API lacks. Ages are durations, so the
+//! client's clock doesn't matter.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +13,7 @@ pub struct ClusterVolume {
     pub followed: bool,
     pub holder: Option<String>,
     pub copy_age_ms: Option<u64>,
-    /// Its labels ask for a copy.
+    /// Its labels ask for replication.
     pub copied: bool,
     pub backup_target: Option<String>,
     pub backup_age_ms: Option<u64>,

@@ -1,4 +1,4 @@
-//! The port, asked over TCP.
+//! Tests the metrics port over TCP.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
@@ -78,7 +78,7 @@ async fn what_cannot_be_told_is_said_to_be_so() {
     server.end().await;
 }
 
-/// Those who say nothing hold all places, until their time is over.
+/// Silent clients hold all the slots until they time out.
 #[tokio::test(start_paused = true)]
 async fn silent_readers_do_not_hold_their_places_for_ever() {
     let server = started(Ok(some())).await;

@@ -1,4 +1,4 @@
-//! What is written of facts, line by line.
+//! Tests the rendered metrics line by line.
 
 use std::time::Duration;
 

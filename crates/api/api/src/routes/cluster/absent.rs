@@ -1,13 +1,11 @@
-//! What docker's services have and ours do not yet.
+//! Rejects the fields of Docker's service spec that Shoal doesn't support yet.
 //!
-//! Owns: the list of fields that are refused by name.
-//! Does not know: how any of it will work.
-//! Invariant: what is on the list and empty is no wish: docker's clients send such fields always.
+//! Empty values are accepted, because Docker's clients always send them.
 
 use serde_json::Value;
 use types::{ErrorCode, Fault};
 
-/// Where a field stands in a service's spec, the option that sets it, and what it is.
+/// Each field's path in the spec, the flag that sets it, and a description.
 const ABSENT: &[(&str, &str, &str)] = &[
     ("TaskTemplate.PluginSpec", "PluginSpec", "plugins"),
     (
@@ -17,7 +15,7 @@ const ABSENT: &[(&str, &str, &str)] = &[
     ),
 ];
 
-/// Refuses what a spec wants and this version does not do.
+/// Fails if the spec sets an unsupported field.
 pub(super) fn refuse(spec: &Value) -> Result<(), Fault> {
     let wanted = |path: &str| {
         let found = path.split('.').try_fold(spec, |value, key| {

@@ -1,7 +1,6 @@
-//! `/shoal/networks/check`.
+//! `/shoal/networks/check`: streams the results of a network check.
 //!
-//! Owns: the lines of a check. Does not know: how paths are looked at.
-//! Invariant: a path comes when all nodes of its network have answered, or their time is over.
+//! A network's paths are sent once all its nodes have responded or timed out.
 
 use docker_api::object::{CheckLine, CheckProgress, CheckedPath, TunnelStatus};
 use docker_api::{Answer, ApiRequest};
@@ -9,7 +8,7 @@ use futures::StreamExt;
 use manager::Turn;
 use manager::api::{self, CheckItem};
 
-/// Has the nodes look at their paths; `network` may be named several times, and not at all.
+/// `network` may be given several times. Without it, all networks are checked.
 pub(crate) async fn paths(turn: Turn, request: ApiRequest) -> Answer {
     let names = request.query.all("network").map(str::to_owned).collect();
     let only_bad = request.query.strict_flag("onlyBad")?;

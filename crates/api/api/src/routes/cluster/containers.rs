@@ -1,8 +1,6 @@
-//! Containers of tasks on other nodes, for clients of a manager.
+//! Forwards requests about a task's container to the node that runs it.
 //!
-//! Owns: forwarding a request to the node that has the container.
-//! Does not know: what nodes answer. Invariant: a node is asked by the container's whole id, so
-//! that it never guesses.
+//! The node is always given the full container ID, so it never has to guess.
 
 use docker_api::object::add_settings;
 use docker_api::{Answer, ApiRequest, Line};
@@ -32,7 +30,7 @@ pub(crate) async fn inspect(turn: Turn, request: ApiRequest) -> Answer {
     Ok(docker_api::json(&shown))
 }
 
-/// Also by the names of tasks and services.
+/// Also accepts the names of tasks and services.
 pub(crate) async fn forward(turn: Turn, request: ApiRequest) -> Answer {
     let task = match request.path().contains("/exec/") {
         true => by_exec(&turn.view, &request.parameter)?,
@@ -57,7 +55,8 @@ async fn ask_node(turn: &Turn, request: ApiRequest, task: &Task) -> Answer {
     line.send(request).await.map_err(|unsent| broken(&unsent.error))
 }
 
-/// `/containers/web.1/top` with the container's id; the paths of `/exec` have it in theirs.
+/// Replaces the name in a path such as `/containers/web.1/top` with the container ID. `/exec` paths
+/// already contain it.
 fn with_whole_id(uri: &Uri, task: TaskId) -> Option<Uri> {
     let (head, _) = uri.path().split_once("/containers/")?;
     let (_, call) = uri.path().rsplit_once('/')?;

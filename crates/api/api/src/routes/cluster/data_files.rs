@@ -1,8 +1,4 @@
-//! `/secrets` and `/configs`.
-//!
-//! Owns: lists, inspection and changes of both.
-//! Does not know: who is given their content.
-//! Invariant: a change is written by this call alone: managers of the first release have none.
+//! `/secrets` and `/configs`. The legacy gRPC API has no equivalent.
 
 use std::sync::Arc;
 

@@ -1,6 +1,4 @@
-//! `/shoal/explain`: why something is as it is.
-//!
-//! Owns: the answer's shape. Does not know: the reasons.
+//! `/shoal/explain`: why a service, task or node is in its current state.
 
 use docker_api::{Answer, ApiRequest};
 use manager::Turn;

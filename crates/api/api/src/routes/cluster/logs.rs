@@ -1,8 +1,5 @@
-//! Logs of services and tasks, as docker's clients read them.
-//!
-//! Owns: the frames, and what stands before a line.
-//! Does not know: how lines get here. Invariant: the head of the answer is sent before the first
-//! line is there.
+//! Service and task logs in Docker's format. The response headers are sent before the first line is
+//! available.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -31,8 +28,8 @@ pub(crate) async fn of_task(turn: Turn, request: ApiRequest) -> Answer {
     logs(turn, request, vec![id], form).await
 }
 
-/// Of several services and tasks together, each line with names; what is missing stands in frames
-/// of the system's stream.
+/// The logs of several services and tasks, with names on each line. Warnings about missing lines go
+/// to the system stream.
 pub(crate) async fn of_several(turn: Turn, request: ApiRequest) -> Answer {
     let targets: Vec<String> = request.query.all("target").map(str::to_owned).collect();
     if targets.is_empty() {
@@ -51,7 +48,7 @@ struct Form {
     details: bool,
     /// Names among the details, and warnings.
     names: bool,
-    /// As docker's daemon sends what a terminal showed: without frames.
+    /// Terminal output is sent without frames, as Docker does.
     tty: bool,
 }
 
@@ -95,7 +92,7 @@ async fn logs(turn: Turn, request: ApiRequest, targets: Vec<String>, form: Form)
             Ok(LogItem::Warning(text)) if form.names => {
                 Some(Ok(frame(Stream::System, &[text.as_bytes()])))
             }
-            // Docker's clients end at such a frame; the reader sees the gap in `service ps`.
+            // Docker's clients stop at such a frame. Their users see the gap in `service ps`.
             Ok(LogItem::Warning(text)) => {
                 tracing::warn!(text, "logs are not complete");
                 None

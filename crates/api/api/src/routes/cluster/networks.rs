@@ -1,8 +1,6 @@
-//! `/networks` of the cluster.
+//! `/networks`, for cluster networks. The receiving node adds its local networks.
 //!
-//! Owns: lists, inspection and changes of networks that managers keep.
-//! Does not know: networks that one node has for itself; its daemon adds those.
-//! Invariant: a network that is inspected shows its peers, as docker's overlay networks do.
+//! As with Docker's overlay networks, inspecting a network shows its peers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,7 +37,7 @@ fn is_listed(filters: &Filters, network: &Network) -> bool {
         && filters.any("name", |part| network.spec.name.contains(part))
         && filters.exact("driver", network.spec.driver.name())
         && filters.exact("scope", "swarm")
-        // Docker counts the ingress network among those that users made.
+        // Docker counts the ingress network as a custom network.
         && filters.exact("type", "custom")
         && filters.labels("label", &network.spec.labels)
 }
@@ -66,7 +64,7 @@ fn peer(peer: api::NetworkPeer) -> NetworkPeer {
     }
 }
 
-/// Docker's clients read an address here, without the length of its subnet's prefix.
+/// Docker's clients expect a plain address here.
 fn bare(address: &str) -> String {
     address.split('/').next().unwrap_or_default().to_owned()
 }
@@ -112,14 +110,14 @@ pub(crate) async fn create(turn: Turn, mut request: ApiRequest) -> Answer {
 pub(crate) async fn remove(turn: Turn, request: ApiRequest) -> Answer {
     let id = find::network(&turn.view, &request.parameter)?.id;
     turn.remove_network(id).await.map_err(|fault| match fault.code {
-        // Docker's code for what is in use.
+        // Docker's status for a network that is in use.
         ErrorCode::Conflict => Fault { code: ErrorCode::FailedPrecondition, ..fault },
         _ => fault,
     })?;
     Ok(docker_api::no_content())
 }
 
-/// Which unused networks are to go, of the cluster and of a node.
+/// Parses the filters that select unused networks, for both cluster and local ones.
 pub(crate) fn prune_filter(query: &Query, now: Timestamp) -> Result<PruneFilter, Fault> {
     let filters = query.filters(PRUNE_FILTERS)?;
     Ok(PruneFilter {

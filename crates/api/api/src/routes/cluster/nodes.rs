@@ -1,7 +1,5 @@
-//! `/nodes`.
-//!
-//! Owns: lists, inspection and changes of nodes, as docker's clients ask for them.
-//! Does not know: what is safe. Invariant: an update that leaves out the role changes nothing.
+//! `/nodes`: lists, inspects, updates and removes nodes. An update that omits the role leaves it
+//! unchanged.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
-//! `/shoal/overview`: the whole cluster in short, from one state.
+//! `/shoal/overview`: a summary of the whole cluster from one snapshot, for the dashboard.
 //!
-//! Owns: the answer's shape, with times in milliseconds. Does not know: how it is shown.
-//! Invariant: it holds no spec and no content, and its size does not grow with the tasks.
+//! It contains no specs or secret content, and its size doesn't grow with the number of tasks.
+//! Times are in milliseconds.
 
 use std::sync::Arc;
 
@@ -78,7 +78,7 @@ fn service(turn: &Turn, service: &Service, more: &[Reason]) -> Json {
     })
 }
 
-/// No decider minds a pull that hangs, or a task that never gets healthy, but a person does.
+/// Flags a hanging pull or a task that never becomes healthy, which no decider reports.
 fn slow_start(turn: &Turn, service: &Service) -> Option<Json> {
     let task = turn.view.tasks_of_service(service.id).find(|task| {
         let is_starting = task.desired == TaskState::Running && task.status.state < task.desired;

@@ -1,7 +1,7 @@
-//! `/shoal/swarm`: the cluster's file, its restore, and the tasks that it does not know.
+//! `/shoal/swarm`: cluster backup and restore, and the tasks that a restored backup doesn't
+//! contain.
 //!
-//! Owns: reading these requests. Does not know: the file's format.
-//! Invariant: the file's key travels in a header, which no log shows.
+//! The backup's key is sent in a header, which is never logged.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,7 +1,5 @@
-//! `/services`.
-//!
-//! Owns: lists, inspection and changes of services, as docker's clients ask for them.
-//! Does not know: the checks of a spec. Invariant: a spec comes back as it was sent.
+//! `/services`: lists, inspects, creates, updates and removes services. A spec is returned as it
+//! was sent.
 
 use std::sync::Arc;
 
@@ -19,7 +17,7 @@ use super::{absent, show};
 use crate::server::about;
 
 const FILTERS: &[&str] = &["id", "label", "mode", "name", "runtime"];
-/// Of clients that have nobody logged in: an empty object, and none.
+/// What clients without a login send: an empty object, or nothing.
 const NO_AUTH: [&str; 2] = ["", "e30="];
 
 pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
@@ -146,7 +144,7 @@ async fn read(request: &mut ApiRequest) -> Result<ServiceSpec, Fault> {
     Ok(of_value(document)?)
 }
 
-/// Older clients name the networks beside the template. What stands in the template counts.
+/// Older clients put the networks next to the task template. Those inside the template win.
 fn move_networks(spec: &mut Value) {
     fn field<'a>(value: &'a mut Value, name: &str) -> Option<&'a mut Value> {
         let fields = value.as_object_mut()?;
@@ -160,7 +158,8 @@ fn move_networks(spec: &mut Value) {
     }
 }
 
-/// Puts the login of whoever asks into the spec; `false`: some manager is too old for that.
+/// Puts the caller's registry credentials into the spec. Returns `false` if some manager is too old
+/// for that.
 fn keep_login(turn: &Turn, spec: &mut ServiceSpec, headers: &HeaderMap) -> bool {
     let login = headers.get("x-registry-auth").and_then(|value| value.to_str().ok());
     let Some(login) = login.filter(|login| !NO_AUTH.contains(login)) else { return true };

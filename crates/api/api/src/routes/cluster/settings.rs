@@ -1,7 +1,5 @@
-//! `/swarm`, as far as the managers answer it.
-//!
-//! Owns: the cluster's settings and tokens, and the keys of encrypted networks.
-//! Does not know: how a node joins. Invariant: the authority's key is never part of an answer.
+//! The managers' part of `/swarm`: cluster settings, join tokens and keys. The CA key is never
+//! returned.
 
 use docker_api::object::{Index, JoinTokens, KeyLag, NetworkKeys, Swarm, SwarmSpec, UnlockKey};
 use docker_api::{Answer, ApiRequest};
@@ -22,7 +20,7 @@ pub(crate) async fn get(turn: Turn, _: ApiRequest) -> Answer {
     }))
 }
 
-/// Without the tokens.
+/// Leaves out the join tokens.
 pub(crate) fn shown(cluster: &types::Cluster) -> Swarm {
     Swarm {
         id: cluster.id.to_string(),

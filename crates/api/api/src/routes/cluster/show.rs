@@ -1,7 +1,4 @@
-//! Objects of the state in docker's shape.
-//!
-//! Owns: what of a record is shown, joined with what is known besides.
-//! Does not know: who asks. Invariant: secrets of the cluster never get here.
+//! Converts stored cluster objects to Docker's API objects. Cluster secrets are never included.
 
 use std::sync::Arc;
 
@@ -19,7 +16,7 @@ use types::{
 use manager::api::tasks::waits_for;
 use manager::api::{NodeFacts, with_prefix};
 
-/// With the reasons of the deciders, and those that the nodes give.
+/// Includes the deciders' reasons, and those derived from node reports.
 pub(super) fn service(
     view: &Snapshot,
     service: &Service,
@@ -48,7 +45,7 @@ pub(super) fn service(
     }
 }
 
-/// Docker counts runs; ours have the numbers of their templates, which also only grow.
+/// Docker numbers a job's runs. Shoal uses revision numbers, which also only grow.
 fn job_status(service: &Service) -> Option<JobStatus> {
     let is_job = service.spec.mode.is_job();
     let run = service.run.clone().unwrap_or_default();
@@ -162,7 +159,7 @@ fn task_status(view: &Snapshot, task: &Task) -> object::TaskStatus {
     }
 }
 
-/// Where it is attached, the ingress network last.
+/// The task's network attachments, with the ingress network last.
 fn attachments(view: &Snapshot, task: &Task) -> Vec<Attachment> {
     let one = |held: &types::Attachment| {
         let known = view.network(held.network);
@@ -232,7 +229,7 @@ pub(super) fn node(node: &Node, facts: NodeFacts, root: &CertificateInfo) -> obj
     }
 }
 
-/// The cluster's root of trust, and who signs certificates: another one while it takes over.
+/// The cluster's root certificate and current issuer, which differ during a CA rotation.
 pub(super) fn root(cluster: &Cluster) -> CertificateInfo {
     use base64::Engine as _;
     let encoded = |bytes: &[u8]| base64::engine::general_purpose::STANDARD.encode(bytes);
@@ -254,7 +251,7 @@ pub(super) fn network(network: &Network) -> object::Network {
         id: network.id.to_string(),
         created: network.meta.created,
         scope: "swarm".into(),
-        // Of a node that is not on it there are none.
+        // A node that is not on the network has no tunnels for it.
         tunnels: spec.is_encrypted().then(Vec::new),
         ..object::Network::of(spec, &network.subnets)
     };

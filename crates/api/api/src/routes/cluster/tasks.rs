@@ -1,7 +1,5 @@
-//! `/tasks`.
-//!
-//! Owns: lists and inspection. Does not know: containers.
-//! Invariant: a list of a million tasks is written as it is sent, and never stands in memory whole.
+//! `/tasks`: lists and inspects tasks. Lists are streamed, so even a million tasks are never in
+//! memory at once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,7 +39,7 @@ pub(crate) async fn list(turn: Turn, request: ApiRequest) -> Answer {
     Ok(docker_api::list(tasks.into_iter().map(move |task| show::task(&view, &task))))
 }
 
-/// The filters of a list, with what they refer to.
+/// The filters of a task list, with their references resolved.
 struct TaskFilters {
     filters: Filters,
     services: BTreeSet<ServiceId>,
@@ -73,7 +71,7 @@ impl TaskFilters {
     fn has(&self, view: &Snapshot, task: &Task) -> bool {
         let is_of_job =
             view.service(task.service).is_some_and(|service| service.spec.mode.is_job());
-        // Docker lists what is to be removed as shut down.
+        // Docker lists tasks that are to be removed as shut down.
         let desired = match show::desired_of(task, is_of_job) {
             TaskState::Remove => TaskState::Shutdown,
             desired => desired,

@@ -1,7 +1,5 @@
-//! `/shoal/volumes`: the volumes of all nodes.
-//!
-//! Owns: reading these requests. Does not know: how a volume moves or is backed up.
-//! Invariant: a command is answered when its effect is there.
+//! `/shoal/volumes`: lists, moves, backs up and restores the volumes of all nodes. A command only
+//! returns once it has taken effect.
 
 use std::sync::Arc;
 

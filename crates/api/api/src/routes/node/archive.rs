@@ -18,7 +18,7 @@ use types::{ErrorCode, Fault};
 use super::containers::find;
 use super::{bare_fault, fault};
 
-/// An archive of a path; of `HEAD` only what is there, which a header says.
+/// Returns a path as a tar archive. `HEAD` only returns the header that describes it.
 pub(crate) async fn copy_out(node: Arc<Node>, request: ApiRequest) -> Answer {
     let facts = find(&node, &request.parameter)?;
     let path = request.query.get("path").to_owned();
@@ -39,7 +39,7 @@ pub(crate) async fn copy_out(node: Arc<Node>, request: ApiRequest) -> Answer {
     Ok(response)
 }
 
-/// Docker's words, which clients look for.
+/// Uses Docker's message, which clients match on.
 fn of_path(name: &str, path: &str) -> impl FnOnce(RuntimeError) -> Fault {
     move |error| match error {
         RuntimeError::NoContainer { .. } => {

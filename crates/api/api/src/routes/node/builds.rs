@@ -1,7 +1,7 @@
-//! The doors of the builder, and its cache.
+//! `/grpc`, `/session` and `/build/prune`: the BuildKit endpoints and the build cache.
 //!
-//! Owns: `/grpc`, `/session` and `/build/prune`. Does not know: how anything is built.
-//! Invariant: a connection that is taken over needs the right of its strongest call.
+//! A hijacked connection requires the permission of the most privileged call that can be made on
+//! it.
 
 pub(crate) mod classic;
 pub(crate) mod placement;

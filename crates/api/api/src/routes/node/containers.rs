@@ -1,7 +1,6 @@
-//! Containers of this node: standalone ones, and those of the cluster's tasks.
+//! Resolves names and IDs to this node's containers, both standalone ones and those of tasks.
 //!
-//! Owns: finding one by the name that a client gives. Does not know: tasks beyond their labels.
-//! Invariant: nothing here removes a task's container: that is the cluster's to do.
+//! These handlers never remove a task's container, since that is up to the cluster.
 
 pub(crate) mod attach;
 pub(crate) mod commands;
@@ -28,7 +27,7 @@ pub(crate) fn long_id(facts: &ContainerFacts) -> String {
     container_id_of(&facts.id)
 }
 
-/// `true` if a text is the whole name or ID of a container, and not just the beginning of its ID.
+/// `true` if the text is a container's full name or ID, and not just an ID prefix.
 pub(crate) fn is_named(facts: &ContainerFacts, text: &str) -> bool {
     let name = text.trim_start_matches('/');
     [facts.id.as_str(), &facts.name, &long_id(facts)].contains(&name)

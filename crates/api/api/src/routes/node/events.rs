@@ -1,7 +1,6 @@
-//! `/events`: those of this node, and on a manager those of the cluster too.
+//! `/events`: this node's events, and on a manager also the cluster's.
 //!
-//! Owns: docker's shape of an event, and its filters. Does not know: who emits them.
-//! Invariant: the stream ends when a reader falls too far behind, so that none is missed unnoticed.
+//! The stream ends if a reader falls too far behind, so that it never misses events unnoticed.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -126,13 +125,13 @@ pub(crate) async fn follow(node: Arc<Node>, request: ApiRequest) -> Answer {
     Ok(docker_api::lines_as(docker_api::kind_of_lines(request.headers()), events))
 }
 
-/// Reads `SECONDS.NANOSECONDS`, with which clients go on right after the last event that they saw.
+/// Parses `SECONDS.NANOSECONDS`, which clients use to resume right after the last event they saw.
 fn exact_ns(text: &str) -> Option<u64> {
     let (seconds, nanos) = types::parse_decimal(text)?;
     seconds.checked_mul(1_000_000_000)?.checked_add(nanos)
 }
 
-/// Clients before API 1.52 may read the fields that docker's first events had.
+/// Clients before API 1.52 may read the fields that Docker's first events had.
 fn in_version(event: &Event, version: (u32, u32)) -> Value {
     let mut shown = json!(event);
     if version < (1, 52) && matches!(event.kind.as_str(), "container" | "image") {

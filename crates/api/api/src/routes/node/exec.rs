@@ -1,8 +1,5 @@
-//! Programs that join a container.
-//!
-//! Owns: `/exec`, and `resize` and `exec` of `/containers`.
-//! Does not know: how a program joins. Invariant: a program that a client starts is named in the
-//! log.
+//! `/exec`, and the `exec` and `resize` routes of `/containers`. Every command that a client starts
+//! is logged.
 
 use std::sync::Arc;
 
@@ -20,8 +17,8 @@ use super::containers::{find, find_running, is_named, refuse_paused};
 use super::{about, fault};
 use crate::attached::{self, Keys, OnDisconnect};
 
-/// `true` if the container or program that a path names is on this node. A service with that name
-/// takes precedence over the beginning of an ID.
+/// `true` if the container or exec that a path names is on this node. A service with that name
+/// takes precedence over an ID prefix.
 pub(crate) fn is_here(
     node: &Node,
     path: &str,
@@ -37,7 +34,7 @@ pub(crate) fn is_here(
     }
 }
 
-/// Program that is to be run and its settings, with docker's field names.
+/// Program that is to be run and its settings, with Docker's field names.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct ExecRequest {
@@ -131,18 +128,19 @@ pub(crate) async fn start(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     let tty = facts.config.tty;
     let keys = if tty { Keys::parse(&facts.config.detach_keys)? } else { Keys::none() };
     let id = facts.id.clone();
-    // A client that does not say `Tty` again reads frames, also of a terminal.
+    // A client that doesn't repeat `Tty` expects frames, even from a terminal.
     let tty = tty && start.tty;
     let started = runtime.start_exec(&id, Some(wanted)).await;
     let abandoned = match container.standalone {
-        // As with dockerd: docker's command keeps the detach keys to itself, and just leaves.
+        // As with dockerd: Docker's command keeps the detach keys to itself, and just leaves.
         true => OnDisconnect::GoesOn,
         false => OnDisconnect::HangsUp { typed_into: facts.config.stdin },
     };
     answer(&mut request, started, tty, (keys, abandoned))
 }
 
-/// The streams to the client; a program that cannot be run says so there, as with docker.
+/// Sends the streams to the client. As in Docker, a command that can't be run reports that in its
+/// output.
 fn answer(
     request: &mut ApiRequest,
     started: Result<Option<(Reader, Writer)>, RuntimeError>,
@@ -242,5 +240,5 @@ pub(crate) async fn resize_container(node: Arc<Node>, request: ApiRequest) -> An
     Ok(docker_api::empty())
 }
 
-/// Docker's words before the reason.
+/// Docker's prefix for the reason.
 const NOT_STARTED: &str = "OCI runtime exec failed: exec failed: unable to start container process";

@@ -1,7 +1,6 @@
-//! Images of this node.
+//! `/images`: lists, inspects, pulls, loads, saves, tags and removes this node's images.
 //!
-//! Owns: docker's names and lines for them. Does not know: registries and layers.
-//! Invariant: what goes wrong after the first line of a pull stands in its last one.
+//! Once a pull has started streaming, an error is reported in its last line.
 
 use std::sync::Arc;
 
@@ -21,7 +20,7 @@ use super::{fault, sharing};
 
 const FILTERS: &[&str] = &["before", "dangling", "label", "reference", "since", "until"];
 
-/// Emits an event of an image that is there, with its labels.
+/// Emits an event for an existing image, with its labels.
 pub(super) fn emit_of(node: &Node, action: &str, image: &ImageRecord, name: &str) {
     let labels = summary(image, 0).labels;
     let labels = labels.iter().map(|(key, value)| (key.as_str(), value.as_str()));
@@ -65,7 +64,7 @@ pub(crate) async fn count(node: &Node) -> u64 {
     node.runtime.list_images().await.map_or(0, |images| images.len() as u64)
 }
 
-/// The newest first, as docker's.
+/// The newest first, as Docker's.
 pub(crate) async fn summaries(node: &Node) -> Result<Vec<ImageSummary>, Fault> {
     let records = node.runtime.list_images().await.map_err(|error| fault(&error))?;
     let used = node.runtime.containers();
@@ -124,7 +123,7 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> Answer {
         let wanted = filters.values("reference");
         let is_named = |name: &String| wanted.iter().any(|wanted| matches(wanted, name));
         if !wanted.is_empty() {
-            // As docker's: the other names of the image are not shown.
+            // As Docker's: the other names of the image are not shown.
             image.repo_tags.retain(is_named);
             image.repo_digests.retain(is_named);
         }
@@ -157,7 +156,7 @@ fn like(pattern: &[u8], text: &[u8]) -> bool {
     }
 }
 
-/// Docker's command looks for these words, and goes on to other kinds of objects.
+/// The Docker CLI matches on this message, and then tries other kinds of objects.
 const BAD_NAME: &str = "invalid reference format";
 
 fn bad_name(fault: Fault) -> Fault {
@@ -212,7 +211,7 @@ pub(crate) async fn history(node: Arc<Node>, request: ApiRequest) -> Answer {
     let record = find(&node, &request.parameter).await?;
     let steps = config(&record)["history"].take();
     let steps = steps.as_array().cloned().unwrap_or_default();
-    // Each step has a layer but those that say that they have none.
+    // Every step has a layer unless it is marked as empty.
     let mut sizes = node.runtime.layer_sizes(&record.id).await.into_iter();
     let has_layer = |step: &Value| step["empty_layer"].as_bool() != Some(true);
     let sizes: Vec<u64> = steps
@@ -222,7 +221,7 @@ pub(crate) async fn history(node: Arc<Node>, request: ApiRequest) -> Answer {
     let one = |(at, (step, size)): (usize, (&Value, u64))| {
         let created = base::time::parse_rfc3339_ns(step["created"].as_str().unwrap_or_default());
         History {
-            // Only the last step is an image that is there.
+            // Only the last step exists as an image.
             id: if at == 0 { record.id.clone() } else { "<missing>".into() },
             created: created.unwrap_or(0) / 1_000_000_000,
             created_by: text(&step["created_by"]),
@@ -249,7 +248,7 @@ pub(super) fn check_platform(node: &Node, request: &ApiRequest) -> Result<(), Fa
     }
 }
 
-/// Written `linux/amd64`, or as docker's command writes it in JSON; without a variant any is meant.
+/// Written `linux/amd64`, or as Docker's command writes it in JSON; without a variant any is meant.
 pub(super) fn is_platform(text: &str, architecture: &str) -> bool {
     let said: Value = serde_json::from_str(text).unwrap_or_default();
     let (os, wanted) = match (said["os"].as_str(), said["architecture"].as_str()) {
@@ -262,7 +261,7 @@ pub(super) fn is_platform(text: &str, architecture: &str) -> bool {
     matches!(os, "" | "linux") && types::Platform::normal_architecture(wanted) == architecture
 }
 
-/// The login that a client sends along; one that cannot be read is none, as docker's.
+/// The credentials that a client sent. As in Docker, unreadable ones count as none.
 pub(super) fn login(request: &ApiRequest) -> Option<RegistryAuth> {
     RegistryAuth::read(request.headers().get("x-registry-auth")?.as_bytes())
 }
@@ -338,7 +337,7 @@ fn pulled(record: &ImageRecord, before: Option<&String>, name: &str) -> Vec<Prog
 
 pub(crate) async fn load(node: Arc<Node>, request: ApiRequest) -> Answer {
     check_platform(&node, &request)?;
-    // Progress is only for those who ask for it, as docker's.
+    // Progress is only for those who ask for it, as Docker's.
     let quiet = request.query.get("quiet").is_empty() || request.query.flag("quiet");
     let broken = |error: Failure| std::io::Error::other(error);
     let chunks = request.into_body().into_data_stream().map(move |chunk| chunk.map_err(broken));

@@ -1,7 +1,6 @@
-//! A container's files as a whole: `diff`, `export`, `commit` and `import`.
+//! `diff`, `export`, `commit` and `import`, which work on a container's whole file system.
 //!
-//! Owns: their queries and events. Does not know: layers and archives.
-//! Invariant: a container that `commit` pauses runs on afterwards, whatever the result.
+//! A container that `commit` pauses is always resumed, even on failure.
 
 use std::sync::Arc;
 
@@ -44,7 +43,7 @@ pub(crate) async fn commit(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     let pauses = query.get("pause").is_empty() || query.flag("pause");
     let committed = finish(async move {
         let (comment, reference) = (image.comment.clone(), image.reference.clone());
-        // One that stands or is paused refuses, and needs no pause.
+        // A stopped or paused container can't be paused, and doesn't need to be.
         let paused = match node.containers.get(&facts.id).filter(|_| pauses) {
             Some(container) => node.containers.pause(&container).await.ok().map(|()| container),
             None => None,
@@ -71,7 +70,7 @@ pub(crate) async fn commit(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     Ok(sharing::with_warning(docker_api::created(&json!({ "Id": id })), warning))
 }
 
-/// The settings that the new image inherits. A task gives those of its image.
+/// The settings that the new image inherits. For a task, these are its image's.
 async fn config_of(node: &Node, facts: &ContainerFacts) -> Result<Config, Fault> {
     match node.containers.get(&facts.id) {
         Some(container) => Ok(container.settings().config.clone()),

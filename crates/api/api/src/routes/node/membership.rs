@@ -1,7 +1,5 @@
-//! `/swarm/init`, `join` and `leave`.
-//!
-//! Owns: reading what is asked. Does not know: how a membership changes.
-//! Invariant: a change is carried through though its caller goes away.
+//! `/swarm/init`, `/swarm/join`, `/swarm/leave` and `/swarm/unlock`. Each completes even if the
+//! client disconnects.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -56,7 +54,7 @@ pub(crate) async fn init(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     Ok(docker_api::json(&made.node.to_string()))
 }
 
-/// The cluster that begins anew has settings already: what was said changes them.
+/// A cluster that is recreated already has settings, so the request only overrides them.
 async fn change_settings(node: &Node, wanted: SwarmSpec, by: &Caller) -> Result<(), Fault> {
     let deadline = tokio::time::Instant::now() + LEADER_MAX;
     loop {
@@ -82,11 +80,11 @@ async fn change_once(node: &Node, wanted: SwarmSpec, by: &Caller) -> Result<(), 
     turn.update_cluster(known.meta.spec_version, spec, Vec::new()).await
 }
 
-/// For the node to lead its new cluster.
+/// How long the node may take to lead its new cluster.
 const LEADER_MAX: Duration = Duration::from_secs(20);
 const LEADER_POLL: Duration = Duration::from_millis(100);
 
-/// Addresses that are told to others must be those of one host. Docker's words.
+/// Advertised addresses must identify a single host. The messages are Docker's.
 pub(crate) fn check_addresses(advertise: &str, data_path: &str) -> Result<(), Fault> {
     let is_any = |text: &str| {
         let address = text.parse::<SocketAddr>().map(|at| at.ip()).or_else(|_| text.parse());

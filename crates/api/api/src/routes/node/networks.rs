@@ -1,8 +1,7 @@
-//! Networks, whoever has them.
+//! `/networks`: combines this node's local networks with the cluster's.
 //!
-//! Owns: putting those of the node and of the cluster together.
-//! Does not know: how one is made. Invariant: a name that a network of the cluster has means that
-//! one; the node's own of the same name is reached by its id.
+//! If both have a network of the same name, the name means the cluster's, and the local one is
+//! reached by its ID.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -73,7 +72,7 @@ fn containers(view: &NetworkView) -> BTreeMap<String, Container> {
     view.containers.iter().map(one).collect()
 }
 
-/// Counts the addresses in use; as with docker, a subnet's ends and its gateway are among them.
+/// Counts the addresses in use; as with Docker, a subnet's ends and its gateway are among them.
 fn status(view: &NetworkView) -> Option<serde_json::Value> {
     let network = &view.network;
     let held = view.containers.iter().flat_map(|container| &container.addresses);
@@ -91,7 +90,7 @@ fn status(view: &NetworkView) -> Option<serde_json::Value> {
     (!network.swarm).then(|| json!({ "IPAM": { "Subnets": subnets } }))
 }
 
-/// Docker has 409 for a name that is taken only, and 403 for other conflicts of a node's networks.
+/// Docker returns 409 only for a taken name, and 403 for other conflicts of local networks.
 fn forbidden(fault: Fault) -> Fault {
     match fault.code == ErrorCode::Conflict && !fault.message.ends_with("already exists") {
         true => Fault { code: ErrorCode::PermissionDenied, ..fault },
@@ -133,7 +132,7 @@ pub(crate) async fn list(server: Server, request: ApiRequest) -> Answer {
         None => (None, HeaderMap::new()),
     };
     if let Some(there) = there {
-        // What a manager says of its networks counts.
+        // For cluster networks, the manager's list is authoritative.
         networks.retain(|network| network.scope != "swarm");
         networks.extend(there);
     }
@@ -144,10 +143,10 @@ pub(crate) async fn list(server: Server, request: ApiRequest) -> Answer {
     Ok(response)
 }
 
-/// A network as it was found.
+/// A network that a reference resolved to.
 enum KnownNetwork {
     Own(Network),
-    /// The cluster's, with what this node knows of it.
+    /// A cluster network, with this node's view of it.
     Cluster(Network),
 }
 
@@ -215,7 +214,7 @@ pub(crate) async fn create(server: Server, mut request: ApiRequest) -> Answer {
     let node = Arc::clone(server.node());
     if wanted.is_of_cluster() {
         let cluster = server.cluster().await?;
-        // Docker's words. The other way round the node refuses it.
+        // Docker's message. The node itself rejects the opposite conflict.
         let known = node.network.get(&wanted.name).await.ok();
         let known = known.map(|view| shown(&view));
         let is_same = |own: &Network| own.name.eq_ignore_ascii_case(&wanted.name);
@@ -259,7 +258,8 @@ pub(crate) async fn remove(server: Server, request: ApiRequest) -> Answer {
     }
 }
 
-/// A network that the cluster does not know may be this node's own: then these are docker's words.
+/// If the cluster doesn't know a network but this node has it locally, returns Docker's message for
+/// that.
 pub(crate) fn for_services(node: &Node, fault: Fault) -> Fault {
     let name =
         fault.message.strip_prefix("network ").and_then(|rest| rest.strip_suffix(" not found"));
@@ -298,12 +298,12 @@ pub(crate) async fn prune(server: Server, request: ApiRequest) -> Answer {
     Ok(docker_api::pruned(&request, &report.networks_deleted, &report))
 }
 
-/// The container's name among the network's own words for it.
+/// Resolves a container reference to the name that the network layer uses.
 fn container(node: &Node, text: &str) -> String {
     super::containers::find(node, text).map_or_else(|_| text.to_owned(), |found| found.id)
 }
 
-/// Emits an event of one of the node's own networks; managers tell those of the cluster's.
+/// Emits an event for a local network. The managers emit those of cluster networks.
 fn emit(server: &Server, action: &str, id: &str, (name, driver): (&str, &str)) {
     server.node().events.emit("network", action, id, &[("name", name), ("type", driver)]);
 }

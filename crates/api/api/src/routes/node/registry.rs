@@ -1,7 +1,5 @@
-//! Pushes to registries, and searches in them.
-//!
-//! Owns: docker's lines and filters for both. Does not know: how a registry is asked.
-//! Invariant: a push that fails after its first line says why in its last one.
+//! Pushes images and searches registries. Once a push has started streaming, an error is reported
+//! in its last line.
 
 use std::sync::Arc;
 
@@ -17,7 +15,7 @@ use types::{ErrorCode, Fault};
 use super::fault;
 use super::images::{check_platform, emit, login, read_name};
 
-/// Without a tag all tags of the repository.
+/// Without a tag, pushes all tags of the repository.
 pub(crate) async fn push(node: Arc<Node>, request: ApiRequest) -> Answer {
     check_platform(&node, &request)?;
     let mut reference = request.parameter.clone();

@@ -1,7 +1,6 @@
-//! The cluster's part in commands about this node's images.
+//! Publishes and withdraws image names in the cluster when local image commands change them.
 //!
-//! Owns: which command gives a name to the cluster or takes it away. Does not know: copies.
-//! Invariant: a command that has worked on this node does not fail for want of a leader.
+//! A command that has succeeded on this node doesn't fail just because there is no leader.
 
 use std::sync::Arc;
 
@@ -68,8 +67,8 @@ pub(super) async fn remove_elsewhere(node: &Node, name: &str, missing: Fault) ->
     Ok(docker_api::json(&json!([{ "Untagged": familiar(&record.name) }])))
 }
 
-/// The answer in place of a registry's for a built image, so that clients pin it. A loaded one is
-/// not pinned: nodes of other platforms or older releases may have loaded their own.
+/// Stands in for a registry's response for a built image, so that clients pin it. A loaded image is
+/// not pinned, since nodes of other platforms or older releases may have loaded their own.
 pub(super) fn distribution(record: SharedImage) -> Option<Distribution> {
     if record.origin != ImageOrigin::Built {
         return None;

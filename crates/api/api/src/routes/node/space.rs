@@ -1,8 +1,7 @@
-//! `/system/df`: what takes space on this node.
+//! `/system/df`, in both of Docker's response formats.
 //!
-//! Owns: both of docker's forms of the answer, and counting what images share once.
-//! Does not know: how any of it is kept. Invariant: a layer counts once, however many images have
-//! it; what can be reclaimed is never more than there is.
+//! A layer is counted once however many images share it, and the reclaimable size never exceeds the
+//! total.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +18,7 @@ use crate::server::Server;
 /// The layers of images, each with its bytes.
 pub(crate) type Layers = BTreeMap<String, Vec<(String, u64)>>;
 
-/// Docker's words for what can be asked for.
+/// The values of Docker's `type` parameter.
 const KINDS: [&str; 4] = ["container", "image", "volume", "build-cache"];
 
 pub(crate) async fn disk_usage(server: Server, request: ApiRequest) -> Answer {
@@ -30,7 +29,7 @@ pub(crate) async fn disk_usage(server: Server, request: ApiRequest) -> Answer {
         return Err(fault.hint(format!("there are: {}", KINDS.join(", "))));
     }
     let wants = |kind: &str| wanted.is_empty() || wanted.contains(&kind);
-    // Since 1.52 a client that says how much it wants gets the new form only.
+    // Since API 1.52, a client that specifies the level of detail only gets the new format.
     let is_new = request.version() >= (1, 52);
     let verbose = request.query.strict_flag("verbose")?;
     let form =
@@ -85,7 +84,7 @@ async fn volumes(node: &Node) -> Result<(Vec<Value>, Usage), Fault> {
 struct Usage {
     count: usize,
     active: usize,
-    /// Bytes, and those of them that nothing uses.
+    /// The total bytes, and the bytes that nothing uses.
     total: u64,
     free: u64,
 }
@@ -137,7 +136,7 @@ fn usage_of_images(images: &[ImageSummary], layers: &Layers) -> Usage {
     Usage { count: all.len(), active: used.len(), total, free }
 }
 
-/// Says of each image how much of it another one has, too.
+/// Sets each image's shared size.
 pub(crate) fn add_shared(images: &mut [ImageSummary], layers: &Layers) {
     let shared = shared(layers);
     for image in images {

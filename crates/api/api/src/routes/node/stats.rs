@@ -16,8 +16,8 @@ use types::Fault;
 use super::containers::{find, long_id};
 use super::fault;
 
-/// One reading a second, or one alone: with the time of a second before it, unless that is not
-/// wanted either.
+/// Streams one reading per second, or returns a single one. A single reading includes the one from
+/// a second earlier, unless `one-shot` is set.
 pub(crate) async fn stats(node: Arc<Node>, request: ApiRequest) -> Answer {
     let facts = find(&node, &request.parameter)?;
     let follows = request.query.get("stream").is_empty() || request.query.flag("stream");

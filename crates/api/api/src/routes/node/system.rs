@@ -1,8 +1,4 @@
-//! What the node says of itself.
-//!
-//! Owns: `/_ping`, `/version`, `/info`, logins and disk usage.
-//! Does not know: how it came to its standing. Invariant: all of it answers whether or not the node
-//! is part of a cluster.
+//! `/_ping`, `/version`, `/info` and `/auth`. They work with or without a cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -165,7 +161,7 @@ pub(crate) fn is_running(state: &ContainerState) -> bool {
     matches!(state, ContainerState::Running { .. })
 }
 
-/// The membership, with what a manager knows of the cluster from its own copy.
+/// This node's membership, plus what a manager knows about the cluster from its own copy.
 async fn swarm(node: &Node) -> (LocalSwarm, Vec<String>) {
     let facts = node.status.info().await;
     let local_node_state = state(&facts).to_owned();

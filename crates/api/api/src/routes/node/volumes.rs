@@ -1,7 +1,4 @@
-//! Volumes of this node.
-//!
-//! Owns: `/volumes`. Does not know: how a volume is kept.
-//! Invariant: one that a container has is not removed.
+//! `/volumes`: this node's volumes. A volume that a container uses can't be removed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,7 +22,7 @@ pub(crate) fn shown(node: &Node, volume: &Volume) -> Value {
     json!({
         "CreatedAt": Timestamp(volume.created_at_ms).to_string(),
         "Driver": "local",
-        // Never docker's `null`, which the `shoal` of earlier releases does not read.
+        // Never Docker's `null`, which the `shoal` of earlier releases does not read.
         "Labels": volume.labels,
         "Mountpoint": node.runtime.volume_path(&volume.name),
         "Name": volume.name,
@@ -127,7 +124,8 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
     Ok(docker_api::no_content())
 }
 
-/// As docker's: those without a name, unless all are wanted, as clients before 1.42 do.
+/// As in Docker, removes anonymous volumes only, unless `all` is set or the API version is below
+/// 1.42.
 pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> Answer {
     let filters = request.query.filters(PRUNE_FILTERS)?;
     let all = filters.flag("all")?.unwrap_or(false) || request.version() < (1, 42);

@@ -1,7 +1,6 @@
-//! `POST /build`: the old builder's door, and BuildKit's for clients without buildx.
+//! `POST /build`: the classic builder API, also used for BuildKit by clients without buildx.
 //!
-//! Owns: its query, and its lines of progress. Does not know: how anything is built.
-//! Invariant: the build belongs to the answer's body, and ends when the client goes away.
+//! The response body owns the build, so it is cancelled when the client disconnects.
 
 use std::collections::BTreeMap;
 
@@ -67,7 +66,7 @@ pub(crate) async fn build(server: Server, request: ApiRequest) -> Answer {
     Ok(docker_api::lines(progress.chain(end).flat_map(stream::iter)))
 }
 
-/// The query in BuildKit's words.
+/// Converts the query to BuildKit's frontend attributes.
 fn attributes(query: &Query) -> Result<BTreeMap<String, String>, Fault> {
     if query.flag("squash") {
         return Err(
@@ -166,7 +165,7 @@ fn last_lines(response: &BTreeMap<String, String>, pace: Pace, is_quiet: bool) -
     if pace == Pace::SideBySide {
         lines[0]["id"] = "moby.image.id".into();
     } else if !is_quiet {
-        // docker-py finds the image by these words.
+        // docker-py finds the image ID by this message.
         lines.push(text(&format!("Successfully built {:.12}\n", id.trim_start_matches("sha256:"))));
         let names = response.get("image.name").into_iter().flat_map(|names| names.split(','));
         lines.extend(names.map(|name| {

@@ -1,8 +1,8 @@
-//! The choice of a node for a build, and the way to its builder.
+//! Chooses a node with the label `shoal.builder` for a build, and connects the client to its
+//! builder.
 //!
-//! Owns: the label `shoal.builder`, and all three ends: the asked manager, the leader, the node.
-//! Does not know: which builds may go elsewhere.
-//! Invariant: a client's files and secrets go only to nodes that an administrator has labelled.
+//! This covers all three hops: the receiving manager, the leader and the node. A client's files and
+//! secrets only go to nodes that an administrator has labelled.
 
 use std::sync::Arc;
 
@@ -77,7 +77,7 @@ fn builds_for(node: &Node, asked: &Node) -> bool {
         && node.description.platform == asked.description.platform
 }
 
-/// Among nodes of about the same load always the same one, which has the cache.
+/// Among nodes with similar load, always picks the same one, which has the cache.
 fn freest(candidates: Vec<Candidate>) -> Option<Candidate> {
     candidates.into_iter().min_by_key(|(load, name, _)| ((load / LOAD_STEP) as u64, name.clone()))
 }

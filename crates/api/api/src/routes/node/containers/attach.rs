@@ -1,7 +1,5 @@
-//! A client at the streams of a container's own program.
-//!
-//! Owns: the replay of its logs, and waiting for its start. Does not know: the shim.
-//! Invariant: a client that attaches before the start misses no byte.
+//! `POST /containers/{id}/attach`, with log replay. A client that attaches before the start misses
+//! no output.
 
 use std::convert::Infallible;
 use std::future::ready;
@@ -39,7 +37,7 @@ pub(crate) async fn streams(node: Arc<Node>, mut request: ApiRequest) -> Answer 
         stdout: flag("stdout"),
         stderr: flag("stderr"),
         recent,
-        // A service must not wait for somebody who looks on.
+        // A slow viewer must not block a service.
         lossless: facts.standalone,
     };
     let mut past = futures::stream::empty().boxed();

@@ -1,7 +1,7 @@
-//! Requests that make, change and remove containers.
+//! Creates, starts, stops, updates and removes containers.
 //!
-//! Owns: their queries and statuses. Does not know: how the keeper carries them out.
-//! Invariant: a task's container can be stopped, killed and waited for; the rest is its service's.
+//! A task's container can be stopped, killed and waited for. Everything else is done through its
+//! service.
 
 use std::sync::Arc;
 
@@ -24,11 +24,11 @@ use crate::routes::node::system::is_running;
 use crate::routes::{fault, finish};
 use crate::server::about;
 
-/// The container that a command for standalone ones names.
+/// Resolves the name for a command that only applies to standalone containers.
 fn standalone(node: &Node, name: &str) -> Result<Arc<Standalone>, Fault> {
     let facts = find(node, name)?;
     node.containers.get(&facts.id).ok_or_else(|| match facts.standalone {
-        // It is being made or removed.
+        // The container is being created or removed.
         true => Fault::new(ErrorCode::NotFound, format!("No such container: {name}")),
         false => {
             let name = &facts.name;
@@ -112,7 +112,7 @@ pub(crate) async fn stop(node: Arc<Node>, request: ApiRequest) -> Answer {
     stopped.await.map(status_of).map_err(during(&step))
 }
 
-/// The service starts another one, as docker's do.
+/// The service then starts a replacement, as in Docker.
 async fn stop_task(node: &Node, id: &str, options: StopOptions) -> Result<(), RuntimeError> {
     let grace = options.grace.unwrap_or(limits::STOP_GRACE_DEFAULT);
     let Some(signal) = options.signal else { return node.runtime.stop(id, grace).await };
@@ -184,7 +184,7 @@ pub(crate) async fn wait(node: Arc<Node>, request: ApiRequest) -> Answer {
         }
     };
     let end = node.containers.get(&facts.id).map(|container| Keeper::wait(container, condition));
-    // The head is sent at once: docker's command starts a container only after that.
+    // The head is sent at once: Docker's command starts a container only after that.
     let ended = futures::stream::once(async move {
         let (code, fault) = match (end, facts.state) {
             (Some(end), _) => end.await,
@@ -230,7 +230,7 @@ pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> Answer {
                 continue;
             }
             let size = runtime.layer_size(&facts.id).await;
-            // One that restarts, or was started meanwhile, stays.
+            // A container that is restarting, or was started meanwhile, is kept.
             if node.containers.remove(&container, Goal::Removed).await.is_ok() {
                 ids.push(long_id(&facts));
                 bytes += size;
@@ -250,5 +250,5 @@ pub(crate) async fn halt_all(node: Arc<Node>, _: ApiRequest) -> Answer {
     Ok(docker_api::no_content())
 }
 
-/// Of a task's container whose end nobody saw.
+/// The exit code of a task's container whose exit was not observed.
 const LOST_CODE: i32 = 137;

@@ -1,7 +1,5 @@
-//! `inspect` of a container.
-//!
-//! Owns: its JSON in each version of the API. Does not know: how settings are stored.
-//! Invariant: a standalone container shows its request, with the defaults filled in.
+//! `GET /containers/{id}/json`, for each API version. A standalone container shows its create
+//! request with the defaults filled in.
 
 use std::sync::Arc;
 
@@ -106,7 +104,7 @@ fn add_older_fields(view: &ContainerView, version: (u32, u32), shown: &mut Value
     }
 }
 
-/// The files are there from the first start on.
+/// The files exist once the container has been started.
 fn add_paths(node: &Node, view: &ContainerView, shown: &mut Value) {
     let (facts, settings) = (&view.facts, view.settings.as_deref());
     if settings.is_some_and(|settings| settings.record.run == 0) {
@@ -190,7 +188,6 @@ async fn add_task(node: &Node, facts: &ContainerFacts, shown: &mut Value) {
     }
 }
 
-/// As it was asked for.
 fn wanted_mount(mount: &MountFacts) -> Value {
     let source = if mount.kind == "volume" { &mount.name } else { &mount.source };
     json!({
@@ -198,7 +195,7 @@ fn wanted_mount(mount: &MountFacts) -> Value {
     })
 }
 
-/// The last checks, as docker shows them.
+/// The last checks, as Docker shows them.
 fn health(view: &ContainerView) -> Option<Value> {
     let (facts, status) = (&view.facts, view.health());
     let check = |check: &HealthReport| {

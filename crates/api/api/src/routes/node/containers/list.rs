@@ -1,7 +1,6 @@
-//! The list of containers.
+//! `GET /containers/json`, with Docker's filters.
 //!
-//! Owns: its rows and docker's filters. Does not know: other nodes' containers.
-//! Invariant: a row has its networks and mounts: without them Compose replaces the container.
+//! Each row must include its networks and mounts, or Compose replaces the container.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -168,7 +167,7 @@ impl Selection {
         };
         let (before, since) = (created("before")?, created("since")?);
         let image_ids = descendants(node, filters.values("ancestor")).await;
-        // As with docker, a text that is no pattern matches nothing.
+        // As with Docker, a text that is no pattern matches nothing.
         let names =
             filters.values("name").iter().filter_map(|text| Regex::new(text).ok()).collect();
         Ok(Self { is_task: filters.flag("is-task")?, filters, names, image_ids, before, since })

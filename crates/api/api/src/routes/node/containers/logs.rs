@@ -1,6 +1,4 @@
-//! The logs of a container.
-//!
-//! Owns: docker's options and framing. Does not know: log files.
+//! `GET /containers/{id}/logs`, with Docker's options and framing.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -49,7 +47,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
         true => details(&node, &facts, settings.as_deref()).await,
         false => String::new(),
     };
-    // A long line comes in pieces, and has one time.
+    // A long line arrives in chunks, but gets only one timestamp.
     let mut begins = [true; 2];
     let lines = node.runtime.logs(&facts.id, options).filter_map(move |line| {
         let line = match line {
@@ -75,7 +73,7 @@ pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
     Ok(docker_api::stream(docker_api::output_kind(tty), lines))
 }
 
-/// The pairs before each line that the log options choose. Only managers know those of a task.
+/// The details that the log options select for each line. Only managers know a task's.
 async fn details(node: &Node, facts: &ContainerFacts, settings: Option<&Settings>) -> String {
     let chosen = async {
         if let Some(Settings { config, host, .. }) = settings {

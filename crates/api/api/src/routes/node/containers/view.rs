@@ -1,8 +1,7 @@
-//! One container as docker's clients see it.
+//! The parts of a container that listing and `inspect` share: state, networks, ports and mounts.
 //!
-//! Owns: the parts that lists and `inspect` share: state, networks, ports and mounts.
-//! Does not know: filters. Invariant: the state of a standalone container is the keeper's, so
-//! that it agrees with events and with the answers of commands.
+//! A standalone container's state comes from its supervisor, so that it agrees with events and
+//! command results.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -21,7 +20,7 @@ use types::{MountKind, NetworkId, PortProtocol};
 
 use super::long_id;
 
-/// Go's word for no time.
+/// Go's zero time.
 pub(super) const NEVER: &str = "0001-01-01T00:00:00Z";
 
 /// Addresses and ports of the host, by the container's port.
@@ -50,7 +49,7 @@ impl ContainerView {
         Self { facts, settings: snapshot.map(|now| now.settings), status, network }
     }
 
-    /// As it was asked for.
+    /// The image reference as it was requested.
     pub(super) fn image(&self) -> &str {
         match self.facts.image.as_str() {
             "" => &self.facts.image_id,
@@ -59,7 +58,7 @@ impl ContainerView {
         }
     }
 
-    /// The last end; zeros before the first one.
+    /// The last exit, or zeros before the first.
     pub(super) fn exit(&self) -> Exit {
         match (self.settings.as_ref().map(|settings| &settings.record.exit), &self.facts.state) {
             (Some(exit), _) => {
@@ -70,7 +69,7 @@ impl ContainerView {
         }
     }
 
-    /// Docker's word for the result of the health checks.
+    /// Docker's name for the health status.
     pub(super) fn health(&self) -> &'static str {
         let ContainerState::Running { health: Some(counts), .. } = &self.facts.state else {
             return "none";
@@ -179,7 +178,7 @@ pub(super) fn endpoint(asked: &EndpointSettings, live: Option<&EndpointFacts>) -
         shown["NetworkID"] = json!(live.network.to_string());
     }
     shown["EndpointID"] = json!(live.map_or("", |one| &one.endpoint_id));
-    // Before the first start the one that was asked for is shown.
+    // Before the first start, show the requested network.
     if live.is_some() || !asked.network_id.is_empty() {
         shown["MacAddress"] = json!(live.map_or("", |one| &one.mac));
     }
