@@ -1,9 +1,6 @@
-//! The connection to a daemon: its unix socket, or one on another host through ssh or TLS.
+//! The client for the daemon's API: sends requests and decodes responses.
 //!
-//! Owns: reading `-H`, connecting, asking and reading answers, limits of the connection.
-//! Does not know: what is asked over it.
-//! Invariant: nothing goes over the network in clear, and a daemon that has stopped answering ends
-//! the command.
+//! If the daemon stops responding, the command fails instead of hanging.
 
 mod host;
 
@@ -24,10 +21,10 @@ use tokio::time::timeout;
 pub(crate) use self::host::Host;
 use crate::error::CliError;
 
-/// The header with which docker's clients send a login to a registry.
+/// The header with which Docker's clients send a login to a registry.
 pub(crate) const REGISTRY_LOGIN: &str = "x-registry-auth";
 
-/// A daemon that is asked one thing after the other.
+/// A connection to a daemon, for one request at a time.
 pub(crate) struct Daemon {
     host: Host,
     line: Line,
@@ -52,7 +49,7 @@ impl ListFilters {
         self.0.is_empty()
     }
 
-    /// `path` with the filters in its query.
+    /// Returns `path` with the filters in its query.
     pub(crate) fn of(&self, path: &str) -> String {
         let sign = if path.contains('?') { '&' } else { '?' };
         let filters = serde_json::to_string(self).unwrap_or_default();
@@ -73,7 +70,7 @@ pub(crate) fn query<'a>(pairs: impl IntoIterator<Item = (&'a str, Option<&'a str
 }
 
 impl Daemon {
-    /// Sends a request without a body, whose answer has nothing to say.
+    /// Sends a request without a body, and ignores the response body.
     pub(crate) async fn act(&mut self, method: Method, path: &str) -> Result<(), CliError> {
         self.fetch(method, path).await.map(drop)
     }
@@ -93,7 +90,7 @@ impl Daemon {
         decode(&self.fetch(Method::GET, path).await?)
     }
 
-    /// A list, and a warning when no leader has confirmed it.
+    /// Fetches a list, and warns if no leader has confirmed it.
     pub(crate) async fn list<T>(
         &mut self,
         path: &str,
@@ -111,7 +108,7 @@ impl Daemon {
         whole(answer.into_body()).await
     }
 
-    /// The object at `path` as it comes, for those who print it.
+    /// Fetches an object as untyped JSON, for printing.
     pub(crate) async fn show(&mut self, path: &str) -> Result<Json, CliError> {
         let bytes = self.fetch(Method::GET, path).await?;
         serde_json::from_slice(&bytes).map_err(|error| CliError::senseless(&error))
@@ -125,7 +122,7 @@ impl Daemon {
         self.post_with(path, body, None).await
     }
 
-    /// The same, with a login to a registry.
+    /// Like [`Self::post`], with registry credentials.
     pub(crate) async fn post_with<T>(
         &mut self,
         path: &str,
@@ -154,13 +151,13 @@ impl Daemon {
         whole(self.send(request).await?.into_body()).await
     }
 
-    /// Sends `body`; the connection is the program's from then on. With the type of what comes.
+    /// Sends `body` and hijacks the connection. Returns the content type and the raw stream.
     pub(crate) async fn take_over(
         &mut self,
         path: &str,
         body: Option<&Json>,
     ) -> Result<(String, HijackedStream), CliError> {
-        // A body that the daemon does not read would be the program's first input.
+        // A body that the daemon doesn't read would become the process's first input.
         let body = body.map(Json::to_string).unwrap_or_default();
         let mut request = request(Method::POST, path, docker_api::text(body).into_body())?;
         let kind = HeaderValue::from_static("application/json");
@@ -205,7 +202,7 @@ impl Daemon {
             self.line = self.host.open().await?;
         }
         let answered = match self.answered(request).await? {
-            // It was closed meanwhile, and nothing was sent.
+            // The connection was closed meanwhile, and nothing was sent.
             Err(Unsent { request: Some(request), .. }) if is_local => {
                 self.line = self.host.open().await?;
                 self.answered(*request).await?
@@ -224,7 +221,7 @@ impl Daemon {
         Err(CliError::refused(fault_of(head.status, &whole(body).await?)))
     }
 
-    /// Waits for an answer for as long as the daemon answers at all.
+    /// Waits for the response, as long as the daemon still answers pings.
     async fn answered(
         &mut self,
         request: Request<Body>,
@@ -238,19 +235,20 @@ impl Daemon {
         }
     }
 
-    /// Another connection beside this one; not through ssh, which may ask its user something.
+    /// Opens a second connection to a local daemon. Returns `None` for other hosts, since ssh may
+    /// prompt the user.
     pub(crate) async fn beside(&self) -> Option<Self> {
         self.host.socket()?;
         self.another().await.ok()
     }
 
-    /// Another connection, to any kind of host.
+    /// Opens another connection, to any kind of host.
     pub(crate) async fn another(&self) -> Result<Self, CliError> {
         Ok(Self { host: self.host.clone(), line: self.host.open().await? })
     }
 }
 
-/// The answer, read.
+/// Reads and decodes a response.
 pub(crate) async fn read<T: DeserializeOwned + Default>(
     answer: Response<Body>,
 ) -> Result<T, CliError> {
@@ -267,7 +265,7 @@ async fn whole(body: Body) -> Result<Bytes, CliError> {
     Ok(collected.map_err(broken)?.to_bytes())
 }
 
-/// Objects that come one a line.
+/// Reads a stream of JSON objects, one per line.
 pub(crate) struct Lines {
     body: Body,
     read: BytesMut,
@@ -298,7 +296,7 @@ impl Lines {
             match piece(&mut self.body).await? {
                 Some(piece) => self.read.extend_from_slice(&piece),
                 None if self.read.trim_ascii().is_empty() => return Ok(None),
-                // The last line may lack its end.
+                // The last line may lack its newline.
                 None => self.read.extend_from_slice(b"\n"),
             }
             if self.read.len() > LINE_BYTES_MAX {
@@ -346,7 +344,7 @@ pub(crate) async fn connect(host: &Host) -> Result<Daemon, CliError> {
     Ok(daemon)
 }
 
-/// An ssh that runs is no daemon that answers: the first answer shows that the way is there.
+/// A running ssh doesn't prove that the daemon is reachable, so ping it once.
 async fn check_ssh(daemon: &mut Daemon, target: &str) -> Result<(), CliError> {
     let asking = async {
         let answer = daemon.send(request(Method::GET, "/_ping", Body::default())?).await?;
@@ -363,7 +361,7 @@ async fn check_ssh(daemon: &mut Daemon, target: &str) -> Result<(), CliError> {
 
 /// A local socket answers at once; ssh may ask for a passphrase first.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-/// After so long without an answer the daemon must show that it lives.
+/// After this long without a response, the daemon must answer a ping.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// A list of a million tasks with their specs; the daemon is trusted.
 const ANSWER_BYTES_MAX: usize = 1 << 30;

@@ -1,8 +1,7 @@
-//! Names of the cluster's objects, for the shell to complete.
+//! Completes the names of cluster objects in the shell.
 //!
-//! Owns: which arguments have such names. Does not know: shells.
-//! Invariant: a daemon that does not answer at once leaves the list empty; a key press never waits
-//! for it, and nobody is asked for a passphrase.
+//! If the daemon doesn't respond at once, there are no candidates. Completion never blocks, and
+//! never prompts for a passphrase.
 
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use serde_json::Value as Json;
 
 use crate::client::{self, Host};
 
-/// The name of an argument's value, the list that has its names, and where they stand.
+/// An argument's value name, the path that lists its objects, and where their names are.
 const KINDS: &[(&str, &str, &str)] = &[
     ("CONTAINER", "/containers/json?all=1", "/Names/0"),
     ("IMAGE", "/images/json", "/RepoTags/0"),
@@ -25,7 +24,7 @@ const KINDS: &[(&str, &str, &str)] = &[
 
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// The same commands, which know the names.
+/// Adds name completion to the commands' arguments.
 pub(crate) fn with_names(command: clap::Command) -> clap::Command {
     let named = |arg: clap::Arg| {
         let value = arg.get_value_names().and_then(<[_]>::first).map(ToString::to_string);
@@ -48,7 +47,7 @@ fn names(path: &str, name: &str) -> Vec<CompletionCandidate> {
         let asked = async { client::connect(&host).await.ok()?.show(path).await.ok() };
         tokio::time::timeout(ANSWER_MAX, asked).await.ok()?
     });
-    // Volumes stand one level deeper than everything else.
+    // Volumes are nested one level deeper than other lists.
     let found = found.as_ref().map(|found| found.get("Volumes").unwrap_or(found));
     let list = found.and_then(Json::as_array).into_iter().flatten();
     let names = list.filter_map(|object| object.pointer(name)?.as_str());

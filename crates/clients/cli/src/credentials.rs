@@ -1,10 +1,7 @@
-//! Credentials for registries, as `docker login` keeps them.
+//! Reads registry credentials from Docker's `config.json` and its credential helpers.
 //!
-//! Owns: reading docker's `config.json`, and asking its credential helpers.
-//! Does not know: what a registry does with them; nothing here is stored or shown.
-//! Invariant: only the credentials of the registry that is asked are read out, and no message
-//! holds any of them: what a helper printed is repeated only where its protocol says it is an
-//! error's text.
+//! Only the requested registry's credentials are read, and they never appear in a message. A
+//! helper's output is only repeated where its protocol says that it is an error.
 
 mod keep;
 
@@ -58,7 +55,7 @@ fn config_path() -> Option<PathBuf> {
     Some(dir.join("config.json"))
 }
 
-/// The part of docker's configuration that is about credentials.
+/// The part of Docker's configuration that is about credentials.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Config {
@@ -94,20 +91,20 @@ impl Config {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(problem(&error)),
         };
-        // The place is told, not the text: it may be a part of a secret.
+        // Report only the position, since the text may be part of a secret.
         serde_json::from_slice(&text).map(Some).map_err(|error| {
             let (line, column) = (error.line(), error.column());
             problem(&format!("not docker's configuration at line {line}, column {column}"))
         })
     }
 
-    /// One for the registry before the one for all.
+    /// A helper for this registry wins over the default one.
     fn helper(&self, registry: &str, server: &str) -> Option<&str> {
         let own = self.helpers.get(server).or_else(|| self.helpers.get(registry));
         own.or(Some(&self.store)).map(String::as_str).filter(|name| !name.is_empty())
     }
 
-    /// By the very key, else by its host: old clients wrote `https://host/v1/`.
+    /// Looks up the exact key first, and then its host, since old clients wrote `https://host/v1/`.
     fn entry(&self, server: &str) -> Option<(&str, &Auth)> {
         let wanted = host_of(server);
         self.auths
@@ -214,10 +211,10 @@ async fn run_helper(program: &str, action: &str, input: &str) -> std::io::Result
 }
 
 const DOCKER_HUB: &str = "docker.io";
-/// Under which docker keeps the credentials of its own registry.
+/// The key under which Docker stores Docker Hub's credentials.
 const DOCKER_HUB_KEY: &str = "https://index.docker.io/v1/";
 
-/// The user name that says: the secret is an identity token.
+/// The user name which signals that the secret is an identity token.
 const TOKEN_USER: &str = "<token>";
 const NOT_FOUND: &str = "credentials not found";
 

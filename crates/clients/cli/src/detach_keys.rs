@@ -1,7 +1,5 @@
-//! The keys with which a user leaves a program running.
-//!
-//! Owns: noticing them. Does not know: streams.
-//! Invariant: keys are only watched; the daemon holds them back and ends the stream.
+//! Notices when the user types the detach keys. The daemon is what withholds them and ends the
+//! stream.
 
 use std::str::FromStr;
 

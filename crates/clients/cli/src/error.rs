@@ -1,24 +1,21 @@
-//! How a command fails: what is printed and which exit code it gives.
-//!
-//! Owns: the exit codes, and turning a daemon's refusal into text.
-//! Does not know: commands.
-//! Invariant: a message is printed once, as `shoal: MESSAGE`, with its hint on a line below.
+//! CLI errors and exit codes. An error is printed once, as `shoal: MESSAGE`, with its hint on the
+//! next line.
 
 use std::io;
 use std::process::ExitCode;
 
 use types::{ErrorCode, Fault};
 
-/// Exit codes, docker's where it has one.
+/// Exit codes, Docker's where it has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
     Done,
     Failed,
     /// `--wait-timeout` ended before the service was as wanted, as timeout(1).
     WaitTimedOut,
-    /// The command line itself is wrong, as docker run.
+    /// The command line itself is wrong, as Docker run.
     Usage,
-    /// That of a program which ran in a container.
+    /// The exit code of a process in a container.
     Program(u8),
 }
 
@@ -60,12 +57,12 @@ impl CliError {
         }
     }
 
-    /// The daemon is gone, or the way to it.
+    /// The connection to the daemon was lost.
     pub(crate) fn lost(message: impl Into<String>) -> Self {
         Self { is_lost: true, ..Self::failed(message) }
     }
 
-    /// Converts the fault with which the daemon refused a request.
+    /// Converts a fault that the daemon returned.
     pub(crate) fn refused(fault: Fault) -> Self {
         let message = match fault.to_string() {
             text if text.is_empty() => "the daemon refused, and does not say why".to_owned(),
@@ -74,13 +71,13 @@ impl CliError {
         Self { code: Some(fault.code), ..Self::failed(message).hint(fault.hint) }
     }
 
-    /// An answer that this program cannot read.
+    /// A response that this CLI can't parse.
     pub(crate) fn senseless(problem: &dyn std::fmt::Display) -> Self {
         Self::failed(format!("the daemon's answer is not understood: {problem}"))
             .hint("use the same version of shoal on both sides")
     }
 
-    /// The field's name and what would be right.
+    /// An invalid flag or argument, with what is allowed.
     pub(crate) fn usage(field: &str, message: impl AsRef<str>) -> Self {
         Self { exit: Exit::Usage, ..Self::failed(format!("{field}: {}", message.as_ref())) }
     }
@@ -110,7 +107,7 @@ impl CliError {
 }
 
 impl From<Fault> for CliError {
-    /// An answer that this program cannot read.
+    /// A response that this CLI can't parse.
     fn from(fault: Fault) -> Self {
         Self::senseless(&fault)
     }
@@ -120,7 +117,7 @@ impl From<io::Error> for CliError {
     /// Writing to our own output failed.
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
-            // `shoal service ls | head`: nobody listens any more, and that is no failure.
+            // As in `shoal service ls | head`, the reader is gone, which is not a failure.
             return Self { exit: Exit::Done, ..Self::failed("") };
         }
         Self::failed(format!("cannot write the output: {error}"))

@@ -1,8 +1,7 @@
-//! The command line: every command, its options, its output and its progress.
+//! The `shoal` command line: every command with its options, output and exit codes.
 //!
-//! Owns: the clap definitions (the reference is generated from them), what is printed, exit codes.
-//! Does not know: how anything is decided; it asks the daemon's socket and shows the answer.
-//! Invariant: a flag that is accepted has an effect; every other one is refused by its name.
+//! The CLI reference is generated from these clap definitions. Every accepted flag has an effect,
+//! and any other is rejected by name.
 
 mod args;
 mod build;
@@ -54,7 +53,8 @@ pub struct Build {
 /// Set by the completion scripts when they ask what may come next.
 const COMPLETE_VAR: &str = "SHOAL_COMPLETE";
 
-/// Reads the process's arguments.
+/// Parses the process's arguments. For `--help` (0) or invalid arguments (125), prints the text and
+/// returns the exit code.
 ///
 /// # Errors
 /// The exit code when they ask for help (0) or are wrong (125); the text has been printed.
@@ -71,7 +71,7 @@ pub fn parse(build: Build) -> Result<Invocation, ExitCode> {
         }
         Err(error) => {
             let exit = if error.use_stderr() { Exit::Usage } else { Exit::Done };
-            // Nothing can be said to a terminal that is gone.
+            // Printing fails if the terminal is gone.
             drop(error.print());
             let wrong = error.get(ContextKind::InvalidSubcommand).map(ToString::to_string);
             if let Some(instead) = wrong.as_deref().and_then(instead_of) {
@@ -93,13 +93,13 @@ fn parse_words(build: Build, words: &[OsString]) -> Result<args::Args, clap::Err
     args::Args::from_arg_matches(&matches)
 }
 
-/// Reads a correct `run` without the definitions of all other commands: building those is nearly
-/// half of this process's work, and scripts start containers by the hundred.
+/// Parses a valid `run` without defining all the other commands. Defining them takes nearly half of
+/// this process's time, and scripts start containers by the hundred.
 fn parse_run(words: &[OsString]) -> Option<args::Args> {
     use clap::Args as _;
     use commands::container::{Common, run::Run};
 
-    // Only `-H URL` may stand before it.
+    // Only `-H URL` may come before it.
     words.iter().take(4).find(|word| *word == "run")?;
     let run = with_negative_numbers(Run::augment_args(clap::Command::new("run")));
     let root = args::Global::augment_args(clap::Command::new("shoal")).subcommand(run);
@@ -109,7 +109,7 @@ fn parse_run(words: &[OsString]) -> Option<args::Args> {
     Some(args::Args { options, command: args::Command::Common(Common::Run(Box::new(run))) })
 }
 
-/// Takes `--rm=true` and `-t=false`, as scripts for docker write them.
+/// Accepts `--rm=true` and `-t=false`, as scripts for Docker write them.
 fn with_flag_values(command: clap::Command) -> clap::Command {
     let allow = |arg: clap::Arg| match arg.get_action() {
         clap::ArgAction::SetTrue => arg.num_args(0..=1).require_equals(true),
@@ -118,7 +118,7 @@ fn with_flag_values(command: clap::Command) -> clap::Command {
     command.mut_args(allow).mut_subcommands(with_flag_values)
 }
 
-/// Returns a hint that names Shoal's counterpart of a docker command.
+/// Returns a hint that names Shoal's counterpart of a Docker command.
 fn instead_of(command: &str) -> Option<&'static str> {
     Some(match command {
         "images" => "`shoal image ls` lists them",
@@ -136,7 +136,8 @@ pub fn command(build: Build) -> clap::Command {
     complete::with_names(with_negative_numbers(args::Args::command().version(build.version)))
 }
 
-/// `--replicas -1` is a wrong number, and no flag `-1`: the text names the flag that has it.
+/// Treats `--replicas -1` as an invalid number instead of a flag `-1`, so that the error names the
+/// right flag.
 fn with_negative_numbers(command: clap::Command) -> clap::Command {
     let allow = |arg: clap::Arg| match arg.get_action().takes_values() && !arg.is_positional() {
         true => arg.allow_negative_numbers(true),
@@ -146,7 +147,7 @@ fn with_negative_numbers(command: clap::Command) -> clap::Command {
 }
 
 impl Client {
-    /// Performs the command and says what the process should end with.
+    /// Runs the command and returns the exit code.
     #[must_use]
     pub fn run(self, build: Build) -> ExitCode {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -1,9 +1,5 @@
-//! Waiting until a service is as wanted, with progress as docker shows it.
-//!
-//! Owns: looking again and again, what is shown meanwhile, and the end when the time is up or the
-//! user goes on with something else.
-//! Does not know: when a service is as wanted: [`Judge`] says it.
-//! Invariant: it never waits for ever on something that does not change.
+//! Polls a service until it converges, and shows progress like Docker. [`Judge`] decides when to
+//! stop waiting.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
@@ -70,8 +66,8 @@ pub(crate) async fn wait(
     }
 }
 
-/// `true` if the reason has the words with which registries refuse nodes without a login. Of a
-/// private image some registries say that it does not exist.
+/// `true` if the reason looks like a registry rejecting a node without credentials. Some registries
+/// report a private image as missing.
 fn is_login_missing(reason: &str) -> bool {
     let reason = reason.to_lowercase();
     ["unauthorized", "not authorized", "authentication", "access denied", "access is denied"]
@@ -218,7 +214,7 @@ fn step(state: TaskState) -> usize {
 }
 
 const POLL_PERIOD: Duration = Duration::from_millis(200);
-/// More bars are only a number, as docker's.
+/// More bars are only a number, as Docker's.
 const BARS_MAX: u64 = 20;
 const STEPS: usize = 9;
 const BAR_WIDTH: usize = 50;

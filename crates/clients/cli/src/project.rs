@@ -1,6 +1,4 @@
-//! Finding and reading the Compose files of a command.
-//!
-//! Owns: the search for default files, and Compose's own variables. Does not know: their content.
+//! Finds and reads a command's Compose files, honouring the `COMPOSE_*` variables.
 
 use std::io::{ErrorKind, Read};
 use std::path::Path;
@@ -87,7 +85,7 @@ pub(crate) fn load(options: &Options) -> Result<Project, CliError> {
     Ok(project)
 }
 
-/// Fails with all of these faults at once, one a line.
+/// Fails with all these errors at once, one per line.
 pub(crate) fn refuse(
     project: &Project,
     target: Target,
@@ -99,7 +97,7 @@ pub(crate) fn refuse(
     if lines.is_empty() { Ok(()) } else { Err(CliError::failed(lines.join("\nshoal: "))) }
 }
 
-/// The file `-` is the standard input. A folder counts as no file: Python's `.env` is often one.
+/// `-` means standard input. A directory counts as missing, since Python's `.env` often is one.
 pub(crate) fn read_file(path: &str) -> Result<Option<Vec<u8>>, String> {
     let mut bytes = Vec::new();
     let mut read =

@@ -1,8 +1,5 @@
-//! Services and tasks as records, of the objects that the API shows.
-//!
-//! Owns: the way back, for what the command judges and lays out.
-//! Does not know: what is done with them. Invariant: a state that is not known is an error, never
-//! another state.
+//! Converts API objects back into service and task records, for waiting and display. An unknown
+//! state is an error.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -65,7 +62,7 @@ pub(crate) fn service(shown: object::Service) -> Result<Service, CliError> {
     })
 }
 
-/// With the template that it was made of.
+/// Returns the task with the template it was created from.
 pub(crate) fn task(shown: object::Task) -> Result<(Task, Arc<TaskSpec>), CliError> {
     let said = shown.status;
     let port = |port: types::PortSpec| HostPort {

@@ -1,7 +1,5 @@
-//! The reference of all commands as one Markdown page.
-//!
-//! Owns: its layout. Does not know: any command; it walks the definitions.
-//! Invariant: the same definitions give the same page, so it can be checked in and compared.
+//! Generates the CLI reference as one Markdown page. The output is deterministic, so it can be
+//! checked in and compared.
 
 use std::fmt::Write;
 

@@ -1,9 +1,7 @@
-//! When waiting for a service is over.
+//! Decides when to stop waiting for a service.
 //!
-//! Owns: the final states of a service: its tasks run and stay, or have ended well and for good;
-//! its update has paused, its tasks cannot be placed, or they fail.
-//! Does not know: how the daemon is asked, or how progress is shown.
-//! Invariant: what does not change by itself any more ends the wait.
+//! The wait succeeds once its tasks run stably or have completed. It fails when the update is
+//! paused, or tasks can't be placed or keep failing, since that won't resolve by itself.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +13,7 @@ use types::{RestartCondition, Service, ServiceMode, SlotKey, Task, TaskSpec, Tas
 /// A task of the service, as the daemon shows it.
 pub(crate) struct TaskView {
     pub(crate) task: Task,
-    /// The template that it was made of.
+    /// The template that it was created from.
     pub(crate) spec: Arc<TaskSpec>,
     pub(crate) name: String,
     /// Error of the task, or the reason why it waits.
@@ -23,7 +21,8 @@ pub(crate) struct TaskView {
 }
 
 impl TaskView {
-    /// It is what the service is now, or may stay though it was made of an earlier template.
+    /// `true` if the task matches the service's spec, even if it was created from an earlier
+    /// template.
     fn is_of(&self, service: &Service) -> bool {
         self.task.revision == service.revision || self.spec.serves_as(&service.spec.task)
     }
@@ -43,7 +42,7 @@ pub(crate) enum Outcome {
     Failed(String),
 }
 
-/// Result of one look at the service.
+/// The result of one poll.
 pub(crate) struct Verdict {
     pub(crate) outcome: Outcome,
     /// Tasks that are as wanted.
@@ -55,12 +54,12 @@ pub(crate) struct Verdict {
     pub(crate) waits_for: String,
 }
 
-/// Looks at the service again and again and remembers what does not change.
+/// Evaluates successive polls of a service, and remembers how long it has been stable or stuck.
 pub(crate) struct Judge {
     /// Failures before that belong to an earlier change.
     since: Timestamp,
     stable_from: Option<Duration>,
-    /// Nothing moves, and since when.
+    /// Since when there has been no progress.
     stuck_from: Option<Duration>,
     /// Tasks are being stopped, and since when.
     leaving_from: Option<Duration>,
@@ -72,7 +71,7 @@ impl Judge {
         Self { since, stable_from: None, stuck_from: None, leaving_from: None, best: 0 }
     }
 
-    /// Judges what is there after `elapsed`, a time that begins with the wait.
+    /// Evaluates one poll, made `elapsed` after the wait began.
     pub(crate) fn look(
         &mut self,
         service: &Service,
@@ -155,7 +154,7 @@ impl Judge {
             self.stuck_from = None;
             return None;
         }
-        // The place that a task waits for may be one that another one is about to leave.
+        // A pending task may be waiting for the resources of one that is shutting down.
         if self.leaves(tasks, elapsed) {
             self.stuck_from = None;
             return None;
@@ -168,7 +167,7 @@ impl Judge {
     }
 }
 
-/// How many tasks are as wanted, of how many.
+/// How many tasks are as desired, out of how many.
 struct Standing {
     done: u64,
     desired: u64,
@@ -183,7 +182,7 @@ impl Standing {
         let active: Vec<&TaskView> = tasks.iter().filter(|seen| seen.task.is_active()).collect();
         let is_job = spec.mode.is_job();
         let restarts_all = !is_job && spec.task.restart.condition == RestartCondition::Any;
-        // Nobody wants more of them: what is wanted of a task that has ended stays as it was.
+        // No replacement is coming: the desired state of an exited task has stayed the same.
         let finished = |seen: &&TaskView| {
             !restarts_all
                 && (seen.task.desired <= TaskState::Running || is_job)
@@ -208,7 +207,8 @@ impl Standing {
             _ if active.is_empty() && finished > 0 => Duration::ZERO,
             // The managers have watched them for as long.
             _ if has_just_ended(service, since) => Duration::ZERO,
-            // Whether such a task may stay is for the managers to say, who may not have looked yet.
+            // Only the managers can say whether such a task may stay, and they may not have decided
+            // yet.
             true => monitor.max(DECISION_MAX),
             false => monitor,
         };
@@ -231,14 +231,14 @@ impl Standing {
     }
 }
 
-/// All is well again, but as it was before: the managers say why behind docker's words.
+/// Detects a completed rollback. The managers append the reason to Docker's message.
 fn rolled_back(service: &Service, since: Timestamp) -> Option<String> {
     let update = service.update.as_ref().filter(|update| update.completed >= since)?;
     let (_, why) = update.message.split_once("rollback completed; ")?;
     Some(why.to_owned())
 }
 
-/// With what the newest task said that failed meanwhile, of whichever template it is.
+/// Appends the error of the newest task that failed during the wait, whatever its template.
 fn with_failure(why: String, tasks: &[TaskView], since: Timestamp) -> String {
     let failed = tasks.iter().filter(|seen| has_failed(seen, since));
     match failed.max_by_key(|seen| seen.task.status.at) {
@@ -249,13 +249,13 @@ fn with_failure(why: String, tasks: &[TaskView], since: Timestamp) -> String {
     }
 }
 
-/// An update that this wait is about is over.
+/// `true` if the update that this wait is about has finished.
 fn has_just_ended(service: &Service, since: Timestamp) -> bool {
     let update = service.update.as_ref();
     update.is_some_and(|u| !u.state.is_under_way() && !u.state.is_paused() && u.completed >= since)
 }
 
-/// Why the service is not as wanted: what its deciders say, else the newest failure.
+/// Why the service has not converged: its deciders' reason, or else the newest failure.
 fn reason(service: &Service, tasks: &[TaskView], since: Timestamp) -> Option<String> {
     if !service.reasons.is_empty() {
         let texts: Vec<&str> =
@@ -285,7 +285,7 @@ fn keeps_failing<'a>(failed: impl Iterator<Item = &'a TaskView>) -> Option<&'a T
     failures.into_values().find(|list| list.len() >= FAILURES_MAX)?.pop()
 }
 
-/// A reason that stands this long while nothing moves will not go away by itself.
+/// A reason that lasts this long without progress won't go away by itself.
 const STUCK_AFTER: Duration = Duration::from_secs(20);
 /// Failures of one slot after which waiting ends.
 const FAILURES_MAX: usize = 3;

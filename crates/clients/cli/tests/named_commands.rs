@@ -1,4 +1,4 @@
-//! Texts of the daemon and of the command line name only commands and flags that there are.
+//! Checks that messages in the daemon and the CLI only mention commands and flags that exist.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeSet;

@@ -1,8 +1,6 @@
-//! Commands that the page runs.
+//! Runs the allow-listed CLI commands for the dashboard, and collects their output.
 //!
-//! Owns: the list of those that it may run, their processes and their output.
-//! Does not know: what they do. Invariant: a command goes on when its page is closed, so that no
-//! deploy stops half way.
+//! A command keeps running when the browser tab is closed, so a deploy never stops halfway.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -44,7 +42,7 @@ struct Run {
     code: Option<i32>,
 }
 
-/// `_` stands for a word that is no option.
+/// `_` matches any argument that is not an option.
 const ALLOWED: &[&str] = &[
     "service scale _",
     "service restart _",
@@ -106,7 +104,7 @@ fn is_allowed(words: &[String]) -> bool {
 
 async fn supervise(mut child: Child, input: String, run: Arc<Mutex<Run>>) {
     let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
-    // A command that does not read its input says why by itself.
+    // A command that doesn't read its input reports its own error.
     let feed = async { stdin?.write_all(input.as_bytes()).await.ok() };
     let all = async { tokio::join!(child.wait(), feed, keep(stdout, &run), keep(stderr, &run)).0 };
     let ended = tokio::time::timeout(RUN_LIMIT, all).await;

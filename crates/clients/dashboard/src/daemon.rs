@@ -1,7 +1,7 @@
-//! Requests to the daemon.
+//! Sends the dashboard's requests to the daemon. Connections are pooled, since each may cost an ssh
+//! login.
 //!
-//! Owns: idle connections, of which each may have cost a login through ssh.
-//! Does not know: how one is made. Invariant: no header of the browser reaches the daemon.
+//! No browser header ever reaches the daemon.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -28,7 +28,8 @@ impl Daemon {
         Self { dialer, idle: Mutex::default() }
     }
 
-    /// The whole answer to a `GET`, or to a `POST` of the body. A refusal is an error.
+    /// Sends a `GET`, or a `POST` if there is a body, and reads the whole response. An error status
+    /// is an error.
     pub(crate) async fn ask(
         &self,
         path: &str,
@@ -47,7 +48,7 @@ impl Daemon {
         .await
     }
 
-    /// An answer without an end; its connection goes with it.
+    /// Starts a streaming request, which keeps its connection.
     pub(crate) async fn follow(&self, path: &str) -> Answer {
         in_time(async {
             let answer = self.line().await?.send(request(path, None)?).await;

@@ -1,7 +1,6 @@
-//! The files of the page, which are in the binary.
+//! The dashboard's static files, embedded in the binary.
 //!
-//! Owns: their paths and types. Does not know: their content.
-//! Invariant: a path holds the hash of all files, so a browser never mixes two releases.
+//! Their paths contain a hash of all files, so a browser never mixes two releases.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::LazyLock;
@@ -22,7 +21,7 @@ static FOLDER: LazyLock<String> = LazyLock::new(|| {
     format!("/{:016x}/", hasher.finish())
 });
 
-/// Names all modules, which a browser would otherwise find one import after the other.
+/// Lists all modules, which a browser would otherwise discover one import at a time.
 static INDEX: LazyLock<String> = LazyLock::new(|| {
     let modules = FILES.iter().filter(|(name, _)| name.ends_with(".js"));
     let links = modules.map(|(name, _)| format!("<link rel=\"modulepreload\" href=\"./{name}\">"));

@@ -1,8 +1,7 @@
-//! The guard against other pages of the browser, and other users of the machine.
+//! Protects the dashboard from other websites and from other users of the machine.
 //!
-//! Owns: the keys of links and the secrets of the session. Does not know: routes.
-//! Invariant: the cookie alone opens nothing. Browsers send it to every port of localhost, so a
-//! token that only the page's own origin can read must come with it.
+//! The cookie alone is not enough, because browsers send it to every port on localhost. Each
+//! request also needs a token that only the dashboard's origin can read.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -35,7 +34,7 @@ impl Guard {
         })
     }
 
-    /// Refuses a foreign name that was made to lead to this machine.
+    /// Rejects a foreign host name that resolves to this machine (DNS rebinding).
     pub(crate) fn check_host(&self, headers: &HeaderMap) -> Result<(), Fault> {
         let host = text(headers, "host");
         match host.rsplit_once(':').unwrap_or((host, "80")) {

@@ -1,8 +1,7 @@
-//! The web page of a cluster, served on the administrator's own machine.
+//! The web dashboard, which `shoal ui` serves on the administrator's own machine. Its files are in
+//! `page/`.
 //!
-//! Owns: the page's files (`page/`), the guard before them, and the screens of shells.
-//! Does not know: how the daemon is reached, or what a command does.
-//! Invariant: the page changes the cluster only by running the command that it shows.
+//! The dashboard only changes the cluster by running the CLI command that it displays.
 
 mod commands;
 mod daemon;

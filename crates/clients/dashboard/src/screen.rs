@@ -1,7 +1,5 @@
-//! The screen of a terminal, as rows of styled text.
-//!
-//! Owns: the emulator, and its answers to a program's questions. Does not know: connections.
-//! Invariant: no escape sequence reaches the page.
+//! Emulates a terminal and renders its screen as rows of styled text, so that no escape sequence
+//! reaches the browser.
 
 use std::num::NonZeroU16;
 
@@ -85,7 +83,7 @@ impl Screen {
 }
 
 impl Callbacks for Replies {
-    /// Shells and editors ask for the cursor's place and the terminal's kind, and wait.
+    /// Shells and editors query the cursor position and terminal type, and wait for the reply.
     fn unhandled_csi(
         &mut self,
         screen: &mut vt100::Screen,

@@ -1,7 +1,5 @@
-//! The server on the loopback address.
-//!
-//! Owns: connections, routes, and the headers that confine the page. Does not know: the cluster.
-//! Invariant: without a session there are the page's files and nothing else.
+//! The dashboard's HTTP server on the loopback address. Without a session it only serves the static
+//! files.
 
 use std::io::{self, Write};
 use std::net::Ipv4Addr;
@@ -56,7 +54,7 @@ impl Server {
         Ok(Self { listener, site: Arc::new(Site { options, guard, daemon, commands, shells }) })
     }
 
-    /// The address with its key, which browsers keep to themselves because of the `#`.
+    /// The URL with its key. The key follows a `#`, so browsers don't send it.
     #[must_use]
     pub fn link(&self) -> String {
         self.link_with(&self.site.guard.key)

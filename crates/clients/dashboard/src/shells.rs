@@ -1,7 +1,7 @@
-//! Shells in containers.
+//! Runs shells in containers for the dashboard: keys go in, and screen frames come out.
 //!
-//! Owns: their start, keys in, frames out, and their end. Does not know: escape sequences.
-//! Invariant: a shell is hung up when its page leaves; an `exec` would outlive its connection.
+//! A shell is sent a hangup when its browser tab closes, since an exec would otherwise outlive its
+//! connection.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -56,7 +56,7 @@ struct Shell {
 }
 
 impl Shells {
-    /// Answers with a line for each frame, until the shell ends.
+    /// Starts a shell, and streams one line per frame until it exits.
     pub(crate) async fn open(
         &self,
         daemon: Arc<Daemon>,

@@ -1,7 +1,4 @@
-//! Options of `shoal daemon`.
-//!
-//! Owns: their names and help. Does not know: the configuration file's other keys.
-//! Invariant: an option given here wins over the file, so each is optional.
+//! The options of `shoal daemon`. Each is optional, and overrides the configuration file.
 
 use std::path::PathBuf;
 

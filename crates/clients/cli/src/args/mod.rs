@@ -1,8 +1,5 @@
-//! The command line as a whole, and the options that several commands share.
-//!
-//! Owns: the list of commands, and names, defaults and help of shared options.
-//! Does not know: what a command does; its own options stand beside that.
-//! Invariant: only options whose effect exists are defined.
+//! The top-level commands, and the options that several commands share. Each command's own options
+//! are defined next to it.
 
 pub(crate) mod daemon;
 pub(crate) mod service_options;
@@ -31,7 +28,7 @@ pub(crate) struct Args {
     pub(crate) command: Command,
 }
 
-/// The daemon of this host.
+/// The local daemon.
 pub(crate) const HOST: &str = "unix:///run/shoal/shoal.sock";
 
 #[derive(clap::Args, Debug)]

@@ -1,8 +1,7 @@
-//! Options of services: those of `service create` and `service update`.
+//! The options of `service create` and `service update`.
 //!
-//! Owns: names, options, help. Does not know: what an option does to a spec.
-//! Invariant: `create` and `update` share the options of one value; lists are set by `create` and
-//! changed by `update` with `-add` and `-rm`.
+//! Both share the single-valued options. Lists are set by `create`, and changed by `update` with
+//! `-add` and `-rm`.
 
 use std::path::PathBuf;
 
@@ -323,7 +322,7 @@ fn parse_order(text: &str) -> Result<UpdateOrder, String> {
     found.ok_or_else(|| format!("`{text}`: write stop-first or start-first"))
 }
 
-/// Docker's words.
+/// Uses Docker's error messages.
 fn parse_generic(text: &str) -> Result<(String, u64), String> {
     let wrong = || format!("invalid generic-resource format `{text}` expected `name=value`");
     let (kind, count) = text.split_once('=').ok_or_else(wrong)?;
@@ -331,7 +330,7 @@ fn parse_generic(text: &str) -> Result<(String, u64), String> {
     if kind.is_empty() { Err(wrong()) } else { Ok((kind.to_owned(), count)) }
 }
 
-/// A command in words; a type of its own, since a list is an option given several times.
+/// A split command. It needs its own type, because clap treats a `Vec` as a repeated option.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Words(pub(crate) Vec<String>);
 

@@ -1,8 +1,5 @@
-//! Options of a service's containers.
-//!
-//! Owns: names and help of those that `service create` and `service update` share, and of lists.
-//! Does not know: what an option does to a spec.
-//! Invariant: the words are docker's, of `docker run` where `docker service` has none.
+//! The container options of `service create` and `service update`. Where `docker service` has no
+//! such flag, the name is that of `docker run`.
 
 use base::Millis;
 use clap::ArgAction;

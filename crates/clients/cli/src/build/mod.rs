@@ -1,7 +1,4 @@
-//! One build, for `shoal build` and for Compose.
-//!
-//! Owns: its connection, the user's logins, and the text of its failure.
-//! Does not know: BuildKit's protocol, or Dockerfiles.
+//! Runs one image build, for `shoal build` and for Compose.
 
 mod progress;
 mod request;
@@ -20,7 +17,7 @@ use crate::error::CliError;
 pub(crate) use progress::Display;
 pub(crate) use request::{Overrides, Request, is_remote};
 
-/// Builds, and returns the daemon's response. `label` tells builds on one display apart.
+/// Runs the build and returns the daemon's response. `label` tells builds on one display apart.
 pub(crate) async fn perform(
     daemon: &mut Daemon,
     request: &Request,
@@ -39,7 +36,7 @@ pub(crate) async fn perform(
     }
 }
 
-/// The display shows it in buildx's form, which the tools of CI systems know.
+/// The display shows the error in buildx's format, which CI tools recognize.
 fn failed(Failure { message, place, .. }: Failure, display: &Display, label: &str) -> CliError {
     let excerpt = place.map(|(source, lines)| source.excerpt(lines)).unwrap_or_default();
     display.end_with(format!("{excerpt}ERROR: failed to build: {message}\n"));

@@ -1,7 +1,5 @@
-//! The progress of builds on standard error.
-//!
-//! Owns: when it is written, and redrawing a terminal. Does not know: the text of a step.
-//! Invariant: the output of a failed step is shown in every mode, also in the quiet one.
+//! Displays build progress on standard error. The output of a failed step is shown in every mode,
+//! even the quiet one.
 
 use std::convert::Infallible;
 use std::io::Write;
@@ -14,7 +12,7 @@ use console::{Term, truncate_str};
 use super::steps::Steps;
 use crate::output::board::Progress;
 
-/// Ends with its summary when it is dropped.
+/// Prints its summary when it is dropped.
 pub(crate) struct Display {
     mode: Progress,
     begun: Instant,

@@ -1,7 +1,5 @@
-//! The options of a build, and their form for the daemon.
-//!
-//! Owns: the flags, and finding context and Dockerfile. Does not know: Compose's fields.
-//! Invariant: a fault of a flag is found before the daemon is asked.
+//! The flags of a build, and the request they produce. Invalid flags are reported before the daemon
+//! is contacted.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -110,7 +108,7 @@ pub(crate) struct Request {
     pub(crate) secret_contents: Vec<(String, DataContent)>,
 }
 
-/// Files that must last as long as the build.
+/// Temporary files that must live as long as the build.
 #[derive(Default)]
 pub(super) struct Scratch {
     upload: Option<File>,
@@ -118,7 +116,7 @@ pub(super) struct Scratch {
 }
 
 impl Request {
-    /// The frontend's method that answers instead of a build.
+    /// The frontend method to call instead of building, if any.
     pub(crate) fn question(&self) -> Option<&str> {
         let call = self.call.as_deref().or(self.overrides.check.then_some("check"))?;
         Some(if call == "check" { "lint" } else { call })
@@ -201,7 +199,7 @@ impl Request {
     fn add_sources(&self, options: &mut Options) -> Result<Scratch, CliError> {
         let (mut scratch, is_piped) = (Scratch::default(), self.file.as_deref() == Some("-"));
         let unsaved = |why| CliError::failed(format!("cannot fill a temporary file: {why}"));
-        // In a context that is no folder, `--file` is a path inside it.
+        // If the context is not a directory, `--file` is a path inside it.
         let mut local = None;
         match self.context.as_str() {
             "-" if is_piped => return Err(CliError::usage("--file", "the context is - already")),

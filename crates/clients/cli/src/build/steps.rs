@@ -1,7 +1,5 @@
-//! The steps of builds, from their events.
-//!
-//! Owns: their state, and their lines in plain output and on a terminal. Does not know: streams.
-//! Invariant: a step keeps a bounded tail of its output.
+//! Tracks build steps from their events, and renders them as plain lines or terminal rows. Each
+//! step keeps a bounded tail of its output.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
@@ -194,7 +192,7 @@ impl Step {
     }
 }
 
-/// Of a line that a progress bar has written again and again, the last version.
+/// The last version of a line that a progress bar has overwritten repeatedly.
 fn visible(line: &[u8]) -> String {
     String::from_utf8_lossy(line).trim_end().rsplit('\r').next().unwrap_or_default().to_owned()
 }

@@ -1,6 +1,4 @@
-//! Values of the options of a build.
-//!
-//! Owns: their short and long forms. Does not know: their effects.
+//! Parses the values of build flags, in their short and long forms.
 
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStringExt;

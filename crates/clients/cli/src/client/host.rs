@@ -67,8 +67,8 @@ impl Host {
         opened.map_err(|source| CliError::lost(format!("cannot talk to the daemon: {source}")))
     }
 
-    /// Checks that a daemon which lets its caller wait still answers others. Not needed through
-    /// ssh, which notices by itself when the other side is gone.
+    /// Checks that a daemon which is slow to respond still answers pings. ssh detects a dead peer
+    /// itself, so this is skipped there.
     pub(super) async fn check(&self) -> Result<(), CliError> {
         let Self::Unix(path) = self else { return Ok(()) };
         let asked = async {
@@ -126,7 +126,7 @@ async fn connect_unix(path: &Path) -> Result<UnixStream, CliError> {
         .map_err(|source| cannot_connect(path, &source))
 }
 
-/// The folder in which docker's clients have their certificates.
+/// The directory in which Docker's clients keep their certificates.
 fn certificates() -> PathBuf {
     let given = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
     let home = || Path::new(&given("HOME").unwrap_or_default()).join(".docker");
@@ -222,7 +222,7 @@ impl AsyncWrite for SshStream {
     }
 }
 
-/// Docker's, for TLS.
+/// Docker's default TLS port.
 const TLS_PORT: u16 = 2376;
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
-//! `shoal build`.
+//! `shoal build`: runs a build, writes its ID and metadata files, and pushes the image.
 //!
-//! Owns: the results of a build: its id, its files, its push. Does not know: how it is asked for.
-//! Invariant: after a failure no file names the image of an earlier build.
+//! After a failure, none of those files still names an earlier build's image.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -75,7 +74,7 @@ pub(super) async fn run(daemon: &mut Daemon, mut args: Build) -> Result<(), CliE
     id.filter(|_| args.quiet && !args.request.writes_to_stdout()).map_or(Ok(()), print_line)
 }
 
-/// Prints the answer to `--check` or `--call`, and ends with its code.
+/// Prints the result of `--check` or `--call`, and exits with its code.
 pub(super) fn print_answer(response: &BTreeMap<String, String>) -> Result<(), CliError> {
     let code = response.get("result.statuscode").and_then(|code| code.parse().ok());
     match response.get("result.txt").map_or("", String::as_str) {

@@ -1,6 +1,4 @@
-//! `shoal builder`: the build cache of a node.
-//!
-//! Owns: listing and pruning it. Does not know: which records the daemon keeps.
+//! `shoal builder`: lists and prunes a node's build cache.
 
 use base::Timestamp;
 use serde_json::{Value as Json, json};

@@ -1,7 +1,7 @@
-//! `shoal compose`: a Compose file as standalone containers of one node.
+//! `shoal compose`: runs a Compose file as standalone containers on one node.
 //!
-//! Owns: the commands, and choosing their project and services. Does not know: Compose's fields.
-//! Invariant: all state is in labels that `docker compose` has too, so both manage one project.
+//! All state is in the labels that `docker compose` uses, so both tools can manage the same
+//! project.
 
 mod build;
 mod config;

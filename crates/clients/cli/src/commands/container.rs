@@ -1,7 +1,4 @@
-//! `shoal container`, whose commands also stand at the top level.
-//!
-//! Owns: the list of them. Does not know: what each does.
-//! Invariant: a command means the same in both places.
+//! `shoal container`. Most of its subcommands are also top-level commands, with the same meaning.
 
 pub(super) mod attach;
 mod control;

@@ -1,9 +1,6 @@
-//! `shoal cp`: files of a container here, and files of here in a container.
+//! `shoal cp`: copies files between a container and this host, with Docker's naming rules.
 //!
-//! Owns: docker's rules for the name under which a copy arrives.
-//! Does not know: where the container runs.
-//! Invariant: an archive that comes from a container writes nothing outside the path that was
-//! named.
+//! An archive from a container can't write outside the path that was named.
 
 mod archive;
 
@@ -51,7 +48,7 @@ enum Side {
 }
 
 impl Side {
-    /// As docker: a colon after the first `/` or `.` belongs to a path of this host.
+    /// As Docker: a colon after the first `/` or `.` belongs to a path of this host.
     fn parse(text: &str) -> Self {
         match text.split_once(':') {
             _ if text == "-" => Self::Stream,
@@ -157,8 +154,8 @@ fn beside(path: &str, target: &str) -> String {
     folder.join(target).display().to_string()
 }
 
-/// The folder in the container that the copy goes to, and its name there: `None` for only what is
-/// in a folder.
+/// The directory in the container that receives the copy, and its name there. The name is `None`
+/// when only a directory's contents are copied.
 async fn arrival(
     daemon: &mut Daemon,
     name: &str,
@@ -187,7 +184,7 @@ async fn arrival(
     }
 }
 
-/// `folder/.`: docker's way to say that the folder itself is not meant.
+/// `true` for `dir/.`, Docker's notation for a directory's contents.
 fn only_inside(path: &str) -> bool {
     path == "." || path.ends_with("/.")
 }
@@ -237,7 +234,7 @@ async fn pour(answer: Response<Body>) -> Result<(), CliError> {
     Ok(out.flush()?)
 }
 
-/// Unpacks what comes from `path` at `to`.
+/// Unpacks the archive of `path` at `to`.
 async fn receive(answer: Response<Body>, path: &str, to: &str) -> Result<(), CliError> {
     let to = Path::new(to);
     let into_dir = to.is_dir();
@@ -269,7 +266,7 @@ async fn receive(answer: Response<Body>, path: &str, to: &str) -> Result<(), Cli
     unpacked.map_err(|error| CliError::failed(format!("cannot write {}: {error}", to.display())))
 }
 
-/// An answer, for a thread.
+/// Lets a thread read a response body.
 struct Came {
     receiver: mpsc::Receiver<Bytes>,
     piece: Bytes,

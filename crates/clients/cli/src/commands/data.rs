@@ -1,7 +1,4 @@
-//! `shoal secret` and `shoal config`.
-//!
-//! Owns: what is asked and shown of both. Does not know: who uses them.
-//! Invariant: a secret's content goes to the daemon and nowhere else.
+//! `shoal secret` and `shoal config`. A secret's content is only ever sent to the daemon.
 
 use std::io::{Read, Write};
 
@@ -190,5 +187,5 @@ async fn rm(daemon: &mut Daemon, kind: &str, args: &Rm) -> Result<(), CliError> 
         .await
 }
 
-/// More than a config may have: the daemon says what is too much.
+/// More than any config may have, so that the daemon reports the real limit.
 const CONTENT_BYTES_MAX: u64 = 2 * 1024 * 1024;

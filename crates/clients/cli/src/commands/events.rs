@@ -1,6 +1,4 @@
-//! `shoal events`.
-//!
-//! Owns: the form of a line, docker's. Does not know: what happens.
+//! `shoal events`, in Docker's line format.
 
 use docker_api::object::Event;
 use http::Method;

@@ -1,7 +1,4 @@
-//! `shoal exec`: a further program in a container.
-//!
-//! Owns: its options and requests. Does not know: where the container runs.
-//! Invariant: the command ends with the program's exit code.
+//! `shoal exec`: runs a command in a container, and exits with its exit code.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -83,7 +80,7 @@ pub(super) async fn exec(daemon: &mut Daemon, args: &Exec) -> Result<(), CliErro
     let session = Session::new(&path, streams, &args.detach_keys, &[]);
     session.run(daemon, taken, async { Ok(0) }).await?;
     let ended: ExecStatus = daemon.get(&format!("{path}/json")).await?;
-    // Whoever left with the detach keys leaves the program running.
+    // Detaching leaves the command running.
     ended_with(ended.exit_code.unwrap_or_default())
 }
 

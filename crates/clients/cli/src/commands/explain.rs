@@ -1,8 +1,5 @@
-//! `shoal explain`.
-//!
-//! Owns: the order: what it is first, what would help after it.
-//! Does not know: any reason; the managers give them.
-//! Invariant: `self` stands for the node whose socket is asked.
+//! `shoal explain`: prints the managers' explanation of an object's state, and what would help.
+//! `self` means the node that the CLI is connected to.
 
 use docker_api::escaped;
 use docker_api::object::Info;

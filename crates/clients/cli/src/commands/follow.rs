@@ -1,7 +1,7 @@
-//! Waiting until the nodes of a cluster have done what they were told, with progress.
+//! Waits, with a progress line, until all nodes have applied a cluster-wide change.
 //!
-//! Owns: how long, and the end by Ctrl-C. Does not know: what the nodes do.
-//! Invariant: it ends: nodes that are not done in time are named, and the change goes on.
+//! On a timeout or Ctrl-C the change continues in the background. A timeout names the nodes that
+//! are late.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ pub(super) struct Waiting {
     pub(super) late: String,
 }
 
-/// Looks until nothing is waited for; `false` when the user does not want to wait.
+/// Polls until no node is left to wait for. Returns `false` if the user interrupts.
 pub(super) async fn follow(
     quiet: bool,
     hint: &str,
@@ -50,5 +50,5 @@ pub(super) async fn follow(
 }
 
 const POLL_PERIOD: Duration = Duration::from_millis(300);
-/// Longer than nodes wait for peers that are down, so that an end is seen.
+/// Longer than nodes wait for peers that are down, so that the wait can finish.
 const WAIT_MAX: Duration = Duration::from_secs(300);

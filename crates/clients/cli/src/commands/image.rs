@@ -1,8 +1,4 @@
-//! `shoal image`.
-//!
-//! Owns: how an archive is sent, and what is shown of images.
-//! Does not know: how images are kept.
-//! Invariant: an archive is sent in chunks as the daemon takes them, never read whole.
+//! `shoal image`. Archives are streamed to the daemon, never read into memory.
 
 pub(crate) mod import;
 pub(crate) mod registry;
@@ -193,7 +189,7 @@ async fn load(daemon: &mut Daemon, args: &Load) -> Result<(), CliError> {
     upload(daemon, &path, source, args.quiet).await?.iter().try_for_each(|line| print(line))
 }
 
-/// Sends an archive; gives the lines that are the result.
+/// Sends an archive, and returns the result lines.
 async fn upload(
     daemon: &mut Daemon,
     path: &str,
@@ -211,7 +207,7 @@ async fn upload(
         Ok(answer) => follow(answer, quiet).await,
         Err(error) => Err(error),
     };
-    // An archive that cannot be read breaks the request off: its own error says more.
+    // An unreadable archive aborts the request, and its own error is more useful.
     if loaded.as_ref().err().is_none_or(|error| error.is_lost) {
         let read = reader.await.unwrap_or_else(|_| Err(io::Error::other("the reader ended")));
         read.map_err(|source| CliError::failed(format!("cannot read the archive: {source}")))?;
@@ -219,7 +215,7 @@ async fn upload(
     loaded
 }
 
-/// Ends when the archive does, or when nobody takes the chunks any more.
+/// Returns at the end of the archive, or when the receiver is gone.
 fn send_chunks(
     mut source: Box<dyn Read + Send>,
     sender: &mpsc::Sender<io::Result<Bytes>>,
@@ -230,7 +226,7 @@ fn send_chunks(
             Ok(length) => length,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) => {
-                // Breaks the request off: half an archive is none.
+                // Abort the request, so that the daemon doesn't accept a partial archive.
                 let _ = sender.blocking_send(Err(error.kind().into()));
                 return Err(error);
             }
@@ -242,7 +238,7 @@ fn send_chunks(
     }
 }
 
-/// Shows progress until the stream ends; gives the lines that are the result.
+/// Shows progress until the stream ends, and returns the result lines.
 async fn follow(answer: Response<docker_api::Body>, quiet: bool) -> Result<Vec<String>, CliError> {
     let (mut lines, mut bars, mut said) = (Lines::of(answer), Bars::new(quiet), Vec::new());
     while let Some(line) = lines.next::<Progress>().await? {
@@ -258,7 +254,7 @@ async fn follow(answer: Response<docker_api::Body>, quiet: bool) -> Result<Vec<S
     Ok(said)
 }
 
-/// One bar a layer on a terminal, one line a change of status elsewhere.
+/// One bar per layer on a terminal, otherwise one line per status change.
 struct Bars {
     bars: Option<MultiProgress>,
     layers: BTreeMap<String, (ProgressBar, String)>,
@@ -324,7 +320,7 @@ pub(super) fn tagged(reference: &str) -> String {
     if name.contains([':', '@']) { reference.to_owned() } else { format!("{reference}:latest") }
 }
 
-/// Pulls with the user's login; gives the lines that are the result.
+/// Pulls with the user's credentials, and returns the result lines.
 pub(super) async fn fetch(
     daemon: &mut Daemon,
     reference: &str,
@@ -336,7 +332,7 @@ pub(super) async fn fetch(
     follow(registry::ask(daemon, Method::POST, &path, reference).await?, quiet).await
 }
 
-/// Returns the user's login for the image's registry, in the form that docker's API takes.
+/// Returns the user's login for the image's registry, in the form that Docker's API takes.
 pub(super) async fn login(reference: &str) -> Result<Option<HeaderValue>, CliError> {
     let name = ImageName::parse(reference).map_err(|fault| {
         let hint = fault.hint.clone();
@@ -398,12 +394,12 @@ async fn ls(daemon: &mut Daemon, args: &Ls) -> Result<(), CliError> {
     list.print(&args.format, &rows)
 }
 
-/// One row a reference, as docker's; an image without one has a row as well.
+/// One row per reference, as in Docker. An untagged image gets a row too.
 fn rows(image: &ImageSummary, in_full: bool, now: Timestamp) -> Vec<Row> {
     let none = ["<none>".to_owned()];
     let references = match (image.repo_tags.as_slice(), image.repo_digests.as_slice()) {
         ([], []) => &none,
-        // One that a service pulled by its digest.
+        // An image that a service pulled by digest.
         ([], digests) => digests,
         (tags, _) => tags,
     };
@@ -516,7 +512,7 @@ struct PruneReport {
     space_reclaimed: u64,
 }
 
-/// Gives the bytes that are free now.
+/// Returns the bytes reclaimed.
 pub(super) async fn remove_unused(
     daemon: &mut Daemon,
     all: bool,

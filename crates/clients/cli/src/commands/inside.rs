@@ -1,7 +1,5 @@
-//! `shoal top` and `shoal stats`: containers of any node.
-//!
-//! Owns: their columns. Does not know: where a container runs.
-//! Invariant: several containers are asked at once, so that one that is slow delays no other.
+//! `shoal top` and `shoal stats`, for containers on any node. Containers are queried concurrently,
+//! so a slow one delays no other.
 
 use std::io::{IsTerminal, Write};
 
@@ -74,7 +72,7 @@ const STATS: List = List {
     id: "ID",
 };
 
-/// Above the text that was printed before, on a terminal.
+/// Moves the cursor above the previous output.
 const HOME: &str = "\x1b[H\x1b[J";
 
 pub(super) async fn stats(daemon: &mut Daemon, args: &Stats) -> Result<(), CliError> {
@@ -123,7 +121,6 @@ async fn read_all(
     Ok((read, failures))
 }
 
-/// Connections at a time.
 const AT_ONCE_MAX: usize = 64;
 
 fn row(asked: &str, stats: &ContainerStats) -> Row {

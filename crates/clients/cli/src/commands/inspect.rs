@@ -1,7 +1,5 @@
-//! `shoal inspect`: an object of any kind.
-//!
-//! Owns: where a name is looked for, and in which order. Does not know: any object.
-//! Invariant: what one kind does not have is looked for among the next; any other error ends it.
+//! `shoal inspect`: looks for a name among each kind of object in turn. Any error other than "not
+//! found" ends the search.
 
 use clap::ValueEnum;
 use docker_api::escaped;

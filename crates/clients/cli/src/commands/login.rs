@@ -1,7 +1,5 @@
-//! `shoal login` and `logout`.
-//!
-//! Owns: asking for user and password. Does not know: how they are kept.
-//! Invariant: a password is never shown, and only kept once the registry has taken it.
+//! `shoal login` and `shoal logout`. A password is never displayed, and only stored once the
+//! registry has accepted it.
 
 use std::io::{self, IsTerminal, Read, Write};
 
@@ -56,7 +54,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: Login) -> Result<(), CliError
     print_line(answer["Status"].as_str().unwrap_or("Login Succeeded"))
 }
 
-/// Without the end of the line that a file or `echo` has.
+/// Strips the trailing newline that a file or `echo` adds.
 fn from_stdin() -> Result<String, CliError> {
     let mut bytes = Vec::new();
     let read = io::stdin().take(PASSWORD_BYTES_MAX).read_to_end(&mut bytes);
@@ -66,7 +64,7 @@ fn from_stdin() -> Result<String, CliError> {
     Ok(password.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// Asks a person, or takes what another program writes.
+/// Prompts on a terminal, or reads piped input.
 pub(super) fn secret(question: &str) -> Result<String, CliError> {
     match io::stdin().is_terminal() {
         true => asked(question, Term::read_secure_line),

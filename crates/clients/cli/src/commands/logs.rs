@@ -1,8 +1,4 @@
-//! `shoal service logs`.
-//!
-//! Owns: how a line is prefixed, and the times that `--since` takes.
-//! Does not know: where logs are kept.
-//! Invariant: the bytes of a line are written as they are; what is not text is not changed.
+//! `shoal service logs`, and the time formats of `--since`. Log bytes are written unchanged.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -70,7 +66,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Logs) -> Result<(), CliError
                 Err(error) => Err(error),
             };
         let Err(error) = ended else { return Ok(()) };
-        // The leader carries the lines: with another one they go on where they ended.
+        // The lines pass through the leader, so resume with the next one.
         let is_passing = error.is_lost
             || !matches!(error.code, None | Some(ErrorCode::Invalid | ErrorCode::NotFound));
         let waited = lost.get_or_insert_with(Instant::now).elapsed();
@@ -79,7 +75,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Logs) -> Result<(), CliError
         }
         tokio::time::sleep(LEADER_POLL).await;
         printer.asked += 1;
-        // Whoever wanted only the end of the logs wants what came after that.
+        // `--tail` only applies to the first request. After that, every new line is wanted.
         if tail.take().is_some() {
             since = since.max(begun);
         }
@@ -114,7 +110,7 @@ struct LogLine {
 }
 
 impl LogLine {
-    /// Of `TIME DETAILS TEXT`; the details are pairs such as `shoal.task.name=web.1`.
+    /// Parses `TIME DETAILS TEXT`. The details are pairs such as `shoal.task.name=web.1`.
     fn read(frame: &Bytes) -> Option<Self> {
         let space = |from: usize| Some(from + frame[from..].iter().position(|byte| *byte == b' ')?);
         let time = space(0)?;
@@ -134,13 +130,13 @@ impl LogLine {
     }
 }
 
-/// Prints lines, each once though it may come twice.
+/// Prints each line once, even if it is received twice.
 struct Printer<'a> {
     args: &'a Logs,
     widest: usize,
     /// By task.
     places: BTreeMap<String, LogPosition>,
-    /// How often the lines were asked for again.
+    /// How often the logs have been requested again.
     asked: u32,
 }
 
@@ -214,17 +210,17 @@ fn head(line: &LogLine, args: &Logs, widest: &mut usize) -> String {
 /// How long lines that are followed may be without a leader that carries them.
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(60);
 const LEADER_POLL: Duration = Duration::from_millis(500);
-/// Lines of several tasks come in any order, and those of a node that was away come late: so much
-/// is asked for again.
+/// After a reconnect, this much of the past is requested again, because lines of different tasks
+/// arrive out of order and those of a node that was down arrive late.
 const OVERLAP: Millis = Millis::from_secs(120);
 
-/// `&since=…` of a query; nothing for an empty text.
+/// Returns `&NAME=…` for a query, or nothing for an empty text.
 pub(super) fn moment(name: &str, text: &str) -> Result<String, CliError> {
     let Timestamp(at) = time(name, text, now())?;
     Ok(if text.is_empty() { String::new() } else { format!("&{name}={}", seconds(at)) })
 }
 
-/// As docker's API takes it.
+/// As Docker's API takes it.
 fn seconds(at_ms: u64) -> String {
     format!("{}.{:03}", at_ms / 1_000, at_ms % 1_000)
 }
@@ -237,7 +233,7 @@ pub(super) fn tail(text: &str) -> Result<Option<u64>, CliError> {
     text.parse().map(Some).map_err(|_| wrong())
 }
 
-/// A length of time before now, a number of seconds since 1970, or a date.
+/// Parses a duration before now, Unix seconds, or a date.
 pub(super) fn time(name: &str, text: &str, now: Timestamp) -> Result<Timestamp, CliError> {
     if text.is_empty() {
         return Ok(Timestamp::ZERO);

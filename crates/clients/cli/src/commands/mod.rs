@@ -1,8 +1,7 @@
-//! Commands: the definition of each, and what it asks of the daemon and prints.
+//! Dispatches to the commands, and holds the helpers they share. Each command's module has its
+//! options, requests and output.
 //!
-//! Owns: options with their help, the order of requests, and the texts.
-//! Does not know: sockets and templates.
-//! Invariant: several names on one command line are all tried; the errors are printed at the end.
+//! When a command is given several names, it tries them all and prints the errors at the end.
 
 mod batch;
 pub(crate) mod build;
@@ -143,7 +142,7 @@ fn print_inspected(format: &InspectFormat, objects: &[Json]) -> Result<(), CliEr
     }
 }
 
-/// One object, of which the command shows only one: `info`, `version`.
+/// Prints a single object, for `info` and `version`.
 fn print_one(format: &str, object: &Json) -> Result<(), CliError> {
     if format == "json" {
         return print_line(object);
@@ -151,7 +150,7 @@ fn print_one(format: &str, object: &Json) -> Result<(), CliError> {
     print_line(Template::parse(format)?.render(object)?)
 }
 
-/// JSON with four spaces a level, as docker's.
+/// Formats JSON with four spaces per level, like Docker.
 fn indented(value: &Json) -> String {
     let mut bytes = Vec::new();
     let formatter = serde_json::ser::PrettyFormatter::with_indent(b"    ");
@@ -162,12 +161,12 @@ fn indented(value: &Json) -> String {
     }
 }
 
-/// Errors of several names: all are printed, the last one ends the command.
+/// The errors for several names. All are printed, and the last one sets the exit code.
 #[derive(Default)]
 struct Failures(Vec<CliError>);
 
 impl Failures {
-    /// Keeps an error for the end; gives what went well.
+    /// Stores an error for later, or returns the value.
     fn keep<T>(&mut self, result: Result<T, CliError>) -> Option<T> {
         match result {
             Ok(value) => Some(value),
@@ -187,7 +186,7 @@ impl Failures {
     }
 }
 
-/// Filters that the daemon checks.
+/// Converts `--filter` flags. The daemon validates them.
 fn wanted(filters: &Filters) -> ListFilters {
     let mut wanted = ListFilters::default();
     filters.filters.iter().for_each(|(key, value)| wanted.add(key, value));
@@ -200,7 +199,7 @@ fn unknown_filter(key: &str, known: &str) -> CliError {
         .hint(format!("there are: {known}"))
 }
 
-/// Asks a person; who is none has to say `--force`.
+/// Asks for confirmation. Without a terminal, `--force` is required.
 fn confirmed(warning: &str) -> Result<bool, CliError> {
     if !io::stdin().is_terminal() {
         return Err(CliError::usage("--force", "is needed where nobody can be asked"));
@@ -208,7 +207,7 @@ fn confirmed(warning: &str) -> Result<bool, CliError> {
     asked(warning, &mut io::stdin().lock())
 }
 
-/// Asks on standard error; whoever says nothing at all is told that an answer is needed.
+/// Prompts on standard error. End of input is an error rather than a no.
 fn asked(warning: &str, input: &mut impl BufRead) -> Result<bool, CliError> {
     eprint!("{warning}\nAre you sure you want to continue? [y/N] ");
     let _ = io::stderr().flush();

@@ -1,7 +1,4 @@
-//! `shoal network`.
-//!
-//! Owns: what is asked and shown of networks. Does not know: whose one is; the daemon finds it.
-//! Invariant: nothing is removed that a person was to be asked about first.
+//! `shoal network`. Removals that need confirmation never happen without it.
 
 mod spec;
 
@@ -274,7 +271,7 @@ async fn rm(daemon: &mut Daemon, args: &Rm) -> Result<(), CliError> {
     failures.finish()
 }
 
-/// `false` when somebody was asked and said no.
+/// Returns `false` if the user declined.
 async fn remove(daemon: &mut Daemon, name: &str) -> Result<bool, CliError> {
     let network: Network = daemon.get(&format!("/networks/{}", escaped(name))).await?;
     if network.ingress && !asked(INGRESS_WARNING, &mut io::stdin().lock())? {
@@ -327,7 +324,7 @@ pub(super) async fn remove_unused(
     names.iter().try_for_each(print_line)
 }
 
-/// As docker's.
+/// As Docker's.
 const INGRESS_WARNING: &str = "WARNING! Before removing the routing-mesh network, make sure all \
     the nodes in your swarm run the same version. Otherwise, removal may not be effective and \
     functionality of newly created ingress networks will be impaired.";

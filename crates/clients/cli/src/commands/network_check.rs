@@ -1,8 +1,5 @@
-//! `shoal network check`.
-//!
-//! Owns: how paths between nodes are shown, progress, and when the check has failed.
-//! Does not know: how a path is looked at, and what is wrong with one; the managers say it.
-//! Invariant: what is wrong is in the answer and in the exit code, whatever the format.
+//! `shoal network check`: shows the paths between nodes. Any problem also sets the exit code,
+//! whatever the format.
 
 use base::Millis;
 use docker_api::escaped;

@@ -1,8 +1,4 @@
-//! `shoal node`.
-//!
-//! Owns: what is listed of nodes, and how they are changed.
-//! Does not know: how a role changes; it states what is wanted.
-//! Invariant: `self` stands for the node whose socket is asked, wherever a node is named.
+//! `shoal node`. Wherever a node is named, `self` means the node that the CLI is connected to.
 
 use clap::Subcommand;
 use docker_api::escaped;
@@ -194,7 +190,7 @@ async fn own_id(daemon: &mut Daemon) -> Result<String, CliError> {
     Ok(daemon.get::<Info>("/info").await?.swarm.node_id)
 }
 
-/// Where the node that `name` stands for is found.
+/// The API path of the named node.
 async fn path(daemon: &mut Daemon, name: &str) -> Result<String, CliError> {
     let reference = if name == "self" { own_id(daemon).await? } else { name.to_owned() };
     Ok(format!("/nodes/{}", escaped(&reference)))
@@ -262,8 +258,7 @@ fn edit(spec: &mut NodeSpec, args: &Update) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Changes a node's spec, again when somebody else changed it meanwhile.
-/// Gives whether there was anything to change.
+/// Changes a node's spec, retrying on a concurrent update. Returns whether anything changed.
 async fn change(
     daemon: &mut Daemon,
     name: &str,

@@ -1,8 +1,6 @@
-//! Tags of images, resolved to digests once for the whole cluster.
+//! Resolves an image tag to a digest once, so that all nodes run the same image.
 //!
-//! Owns: asking the registry what a tag means now.
-//! Does not know: who pulls it later.
-//! Invariant: a registry that does not answer keeps no service from being made; who asked is told.
+//! If the registry doesn't respond, the service is still created, with a warning.
 
 use std::time::Duration;
 
@@ -16,14 +14,14 @@ use crate::args::service_options::Common;
 use crate::client::{Daemon, REGISTRY_LOGIN, request};
 use crate::error::CliError;
 
-/// Names the digest in `image`, as docker's command does. Gives the login that the nodes need to
-/// pull it, when it is to be sent along.
+/// Adds the digest to `image`, as the Docker CLI does. Returns the credentials that nodes need, if
+/// they are to be sent along.
 pub(super) async fn pin(
     daemon: &mut Daemon,
     image: &mut String,
     options: &Common,
 ) -> Result<Option<HeaderValue>, CliError> {
-    // What is wrong with a name, the daemon says of the whole spec.
+    // The daemon reports an invalid name when it validates the spec.
     if ImageName::parse(image).is_err() {
         return Ok(None);
     }
@@ -86,5 +84,5 @@ async fn look_up(daemon: &mut Daemon, image: &str, login: Option<&HeaderValue>) 
     answered.filter(|digest| !digest.is_empty())
 }
 
-/// For a registry to say what it has, over a slow line and to somebody who has to log in first.
+/// Allows for a slow link and a login.
 const ANSWER_MAX: Duration = Duration::from_secs(10);

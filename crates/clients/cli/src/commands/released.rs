@@ -1,12 +1,10 @@
-//! What `inspect` printed in the first release, where docker's API says it in another way.
-//!
-//! Owns: those few fields. Does not know: who reads them: programs that were written for them.
-//! Invariant: all other fields are printed as they come.
+//! Keeps the few `inspect` fields that the first release printed differently from Docker's API, for
+//! scripts that rely on them.
 
 use docker_api::object::task_of_container;
 use serde_json::{Map, Value as Json};
 
-/// Virtual addresses stand without the length of their subnet's prefix.
+/// Strips the prefix length from virtual addresses.
 pub(super) fn service(mut shown: Json) -> Json {
     let vips = shown.pointer_mut("/Endpoint/VirtualIPs").and_then(Json::as_array_mut);
     for address in vips.into_iter().flatten().filter_map(|vip| vip.get_mut("Addr")) {

@@ -1,8 +1,5 @@
-//! `shoal service`.
-//!
-//! Owns: what is listed of services, how they are made and changed.
-//! Does not know: how tasks are made and placed; it shows the reasons that the daemon gives.
-//! Invariant: `update` and `scale` change the spec that they read, and read again when it changed.
+//! `shoal service`. `update` and `scale` modify the spec they read, and read it again after a
+//! concurrent change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -234,7 +231,7 @@ async fn create(daemon: &mut Daemon, args: &Create) -> Result<(), CliError> {
     wait(daemon, &id, &id, &args.waiting).await
 }
 
-/// A spec names secrets and configs by id, a person by name.
+/// Users name secrets and configs, but a spec needs their IDs.
 async fn identify(daemon: &mut Daemon, spec: &mut ServiceSpec) -> Result<(), CliError> {
     let container = &mut spec.task.container;
     for (kind, files) in [("secret", &mut container.secrets), ("config", &mut container.configs)] {
@@ -303,7 +300,7 @@ fn path(name: &str) -> String {
     format!("/services/{}", escaped(name))
 }
 
-/// Says which name is wrong, as docker's command.
+/// Names the missing service, as the Docker CLI does.
 fn missing(name: &str) -> impl Fn(CliError) -> CliError {
     move |error| match error.is_not_found() {
         true => CliError { message: format!("no such service: {name}"), ..error },
@@ -354,7 +351,7 @@ async fn inspect(daemon: &mut Daemon, args: &Inspect) -> Result<(), CliError> {
     failures.finish()
 }
 
-/// A spec names networks by id: what these are called.
+/// Looks up the names of the networks that specs refer to by ID.
 async fn network_names(
     daemon: &mut Daemon,
     found: &[object::Service],
@@ -369,7 +366,7 @@ async fn network_names(
     Ok(networks.into_iter().map(|network| (network.id, network.name)).collect())
 }
 
-/// Changes a service's spec, again when somebody else changed it meanwhile; gives its id.
+/// Changes a service's spec, retrying on a concurrent update. Returns its ID.
 async fn change(
     daemon: &mut Daemon,
     name: &str,
@@ -429,7 +426,7 @@ async fn update(daemon: &mut Daemon, args: &mut Update) -> Result<(), CliError> 
     wait(daemon, &id, &args.service, &args.waiting).await
 }
 
-/// Without anything else on the line: what else should happen to the spec would be unclear.
+/// No other flags may be given, since their effect would be unclear.
 async fn roll_back(daemon: &mut Daemon, name: &str, waiting: &Waiting) -> Result<(), CliError> {
     let service = find(daemon, name).await?;
     let (id, version) = (&service.id, service.version.index);

@@ -1,7 +1,5 @@
-//! `shoal service stats`: the usage of services, added up over all nodes.
-//!
-//! Owns: its table and charts. Does not know: how usage is measured.
-//! Invariant: a node that is missing from the sums is named.
+//! `shoal service stats`: a table and charts of service usage across all nodes. Nodes that are
+//! missing from the totals are named.
 
 use docker_api::{escaped, object};
 use usage::{ClusterReport, Load, Report};

@@ -1,8 +1,7 @@
-//! The streams of a program in a container, joined with this command's own.
+//! Connects this command's standard streams and terminal to a container process, and forwards
+//! signals and window size.
 //!
-//! Owns: the terminal, the size of its window, and passing signals on.
-//! Does not know: how the program is started.
-//! Invariant: the terminal is left as it was found, however the program ends.
+//! The terminal is always restored, however the process ends.
 
 use std::cell::Cell;
 use std::io::{IsTerminal, Read, Write};
@@ -24,14 +23,14 @@ use crate::detach_keys::DetachKeys;
 use crate::error::{CliError, Exit};
 use crate::flags::create::Streams;
 
-/// Passed on to a task, which must outlive the terminal of whoever looks at it.
+/// The signals forwarded to a task, which must survive its viewer's terminal closing.
 pub(super) const ENDING_SIGNALS: &[Signal] = &[SIGINT, SIGTERM];
-/// Passed on to a standalone container. Those of job control stay with this command.
+/// The signals forwarded to a standalone container. Job control signals stay with this command.
 pub(super) const ALL_SIGNALS: &[Signal] =
     &[SIGINT, SIGTERM, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM];
 
 pub(super) struct Session<'a> {
-    /// Of the program, in the API.
+    /// The API path of the container or exec.
     path: &'a str,
     streams: Streams,
     keys: &'a DetachKeys,
@@ -54,7 +53,7 @@ impl<'a> Session<'a> {
         Self { path, streams, keys, caught: signals.filter_map(catch).collect() }
     }
 
-    /// Joins the streams until they end. Returns the code of `exit`, or 0 when the user has left.
+    /// Copies the streams until they end. Returns the code from `exit`, or 0 if the user detaches.
     pub(super) async fn run(
         self,
         daemon: &mut Daemon,
@@ -63,7 +62,7 @@ impl<'a> Session<'a> {
     ) -> Result<i32, CliError> {
         let (Streams { stdin, tty, .. }, mut keys) = (self.streams, self.keys.clone());
         let raw = (tty && stdin).then(Raw::begin).flatten();
-        // The input is kept open when nothing is typed: its end would end some programs.
+        // Keep the input open even if there is none, because some commands exit at end of file.
         let (from, mut into) = tokio::io::split(taken);
         let has_left = Cell::new(false);
         let typing = async {
@@ -105,7 +104,7 @@ impl<'a> Session<'a> {
                 other => Some(format!("kill?signal={}", other.as_str().trim_start_matches("SIG"))),
             };
             if let Some(action) = action {
-                // The program may have ended meanwhile: that is seen elsewhere.
+                // The process may have exited meanwhile, which is detected elsewhere.
                 drop(daemon.act(Method::POST, &format!("{}/{action}", self.path)).await);
             }
             interrupts += usize::from(ENDING_SIGNALS.contains(&caught));
@@ -132,7 +131,7 @@ pub(super) fn check_terminal(streams: Streams) -> Result<(), CliError> {
     Ok(())
 }
 
-/// The program's own code, without a word of ours.
+/// Exits with the process's own code, without a message.
 pub(super) fn ended_with(code: i32) -> Result<(), CliError> {
     match u8::try_from(code) {
         Ok(0) => Ok(()),
@@ -145,7 +144,7 @@ pub(super) fn window() -> Option<(u16, u16)> {
     console::Term::stdout().size_checked()
 }
 
-/// Writes what the program writes, each stream to its own.
+/// Copies the process's output to standard output and standard error.
 async fn show(mut from: ReadHalf<HijackedStream>, tty: bool) -> Result<(), CliError> {
     let (mut buffer, mut frames) = (vec![0; BUFFER_BYTES], Frames::default());
     loop {
@@ -174,7 +173,7 @@ async fn show(mut from: ReadHalf<HijackedStream>, tty: bool) -> Result<(), CliEr
     }
 }
 
-/// Passes the standard input on, and its end. A thread reads it, which nobody waits for.
+/// Forwards standard input and its end. It is read on a detached thread.
 async fn type_in(into: &mut WriteHalf<HijackedStream>, mut watch: impl FnMut(&[u8])) {
     let (sender, mut typed) = mpsc::channel::<Vec<u8>>(4);
     std::thread::spawn(move || {
@@ -194,7 +193,7 @@ async fn type_in(into: &mut WriteHalf<HijackedStream>, mut watch: impl FnMut(&[u
     let _ = into.shutdown().await;
 }
 
-/// A terminal that passes every key on; as it was once this is dropped.
+/// Puts the terminal in raw mode until it is dropped.
 struct Raw(Termios);
 
 impl Raw {

@@ -1,7 +1,5 @@
-//! `shoal system df`, `prune` and `stop`.
-//!
-//! Owns: what counts as used. Does not know: where anything is kept.
-//! Invariant: nothing is removed before a person, or `--force`, has said yes.
+//! `shoal system df`, `system prune` and `system stop`. Pruning asks for confirmation unless
+//! `--force` is given.
 
 use std::collections::BTreeSet;
 
@@ -156,7 +154,7 @@ pub(super) async fn prune(daemon: &mut Daemon, args: &SystemPrune) -> Result<(),
     if !args.common.force && !confirmed(&warning)? {
         return Ok(());
     }
-    // Containers first: they hold the rest.
+    // Containers go first, since they keep the other objects in use.
     let mut reclaimed = match container::prune::remove_stopped(daemon, &wanted).await {
         // A daemon of an earlier release has no standalone containers.
         Err(error) if error.code == Some(types::ErrorCode::Unimplemented) => 0,

@@ -1,7 +1,5 @@
-//! `shoal stack`: a Compose file as services of the cluster.
-//!
-//! Owns: the commands, and listing and removing stacks. Does not know: Compose's fields.
-//! Invariant: a stack is nothing but the objects that carry its label, as with docker.
+//! `shoal stack`: runs a Compose file as cluster services. As in Docker, a stack is just the
+//! objects that carry its label.
 
 mod deploy;
 mod plan;
@@ -161,8 +159,8 @@ async fn remove(daemon: &mut Daemon, stack: &str) -> Result<(), CliError> {
     if count == 0 { Err(nothing_in(stack)) } else { Ok(()) }
 }
 
-/// Tasks hold their networks and ports until they have stopped. Those of a node that is down are
-/// not waited for without end.
+/// Tasks hold their networks and ports until they have stopped. The wait is limited, since a node
+/// may be down.
 async fn until_tasks_end(
     daemon: &mut Daemon,
     board: &Board,

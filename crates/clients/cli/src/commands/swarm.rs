@@ -1,8 +1,4 @@
-//! `shoal swarm`.
-//!
-//! Owns: docker's texts, with our name.
-//! Does not know: how a cluster is made.
-//! Invariant: settings that were not given are those that the cluster has, or the defaults.
+//! `shoal swarm`. Settings that are not given keep their current value, or get the default.
 
 pub(super) mod backup;
 pub(super) mod backup_schedule;
@@ -63,7 +59,7 @@ pub(crate) enum Command {
     },
 }
 
-/// What a cluster that goes on has already.
+/// Flags for settings that an existing cluster already has.
 const OF_A_NEW_CLUSTER: [&str; 10] = [
     "autolock",
     "data_path_port",
@@ -370,7 +366,7 @@ async fn join(daemon: &mut Daemon, args: Join) -> Result<(), CliError> {
     print_line(format!("This node joined a swarm as a {role}."))
 }
 
-/// Tasks have their time to stop; meanwhile a terminal shows how many are left.
+/// Tasks get their grace period to stop. Meanwhile a terminal shows how many are left.
 async fn leave(daemon: &mut Daemon, force: bool) -> Result<(), CliError> {
     let mut beside = daemon.beside().await;
     let path = format!("/swarm/leave?force={force}");
@@ -407,8 +403,7 @@ async fn update(daemon: &mut Daemon, args: &Update) -> Result<(), CliError> {
     if args.settings.autolock == Some(true) { print_unlock_key(daemon).await } else { Ok(()) }
 }
 
-/// Changes the cluster's spec, again when somebody else changed it meanwhile. `more` is what else
-/// the query says.
+/// Changes the cluster's spec, retrying on a concurrent update. `more` is appended to the query.
 pub(super) async fn change(
     daemon: &mut Daemon,
     pools: &[String],
@@ -475,7 +470,7 @@ pub(super) fn availability(argument: Availability) -> types::Availability {
     }
 }
 
-/// Between two looks at a node that leaves.
+/// How often to poll a node that is leaving.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
-/// How often an update is tried anew when somebody else changed the object meanwhile.
+/// How often an update is retried after a concurrent change.
 pub(super) const ATTEMPTS_MAX: u32 = 5;

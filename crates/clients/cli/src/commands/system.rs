@@ -1,8 +1,5 @@
-//! `shoal info`, `version`, `completion` and `system dial-stdio`.
-//!
-//! Owns: their texts, docker's where it has one.
-//! Does not know: how a daemon counts.
-//! Invariant: `version` prints the client's part even when no daemon answers.
+//! `shoal info`, `version`, `completion` and `system dial-stdio`. `version` prints the client's
+//! part even without a daemon.
 
 use std::io::{self, IsTerminal, Read, Write};
 use std::net::Shutdown;
@@ -64,7 +61,7 @@ pub(super) fn dial(host: &Host) -> Result<(), CliError> {
     };
     let socket = UnixStream::connect(path).map_err(failed)?;
     let to = socket.try_clone().map_err(failed)?;
-    // It ends with the process: the other direction decides when the command is over.
+    // This thread ends with the process. The other direction decides when the command is done.
     drop(std::thread::spawn(move || {
         drop(copy(&mut io::stdin().lock(), &mut &to));
         drop(to.shutdown(Shutdown::Write));
@@ -73,7 +70,7 @@ pub(super) fn dial(host: &Host) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Flushes after each piece: what is buffered here would be waited for over there.
+/// Flushes after each chunk, since the other side would wait for anything buffered here.
 fn copy(from: &mut dyn Read, to: &mut dyn Write) -> io::Result<()> {
     let mut buffer = vec![0; 64 * 1024];
     loop {
@@ -105,7 +102,7 @@ pub(super) async fn version(
     }
     match format {
         Some(format) => {
-            // A template may want what no daemon has said.
+            // The template may refer to server fields that are missing.
             let printed = print_one(format, &version_json(build, server.as_ref()));
             printed.map_err(|error| failure.clone().unwrap_or(error))?;
         }
@@ -114,7 +111,7 @@ pub(super) async fn version(
     failure.map_or(Ok(()), Err)
 }
 
-/// Our own part of what a daemon says of its versions.
+/// Shoal's part of the daemon's version response.
 struct Server {
     version: String,
     commit: String,
@@ -206,7 +203,7 @@ pub(super) async fn info(
     Ok(())
 }
 
-/// Docker's begin with the word that is printed here.
+/// Docker's warnings already start with the prefix that is printed here.
 fn warnings(info: &Info) -> impl Iterator<Item = &str> {
     info.warnings.iter().map(|text| text.strip_prefix("WARNING: ").unwrap_or(text))
 }

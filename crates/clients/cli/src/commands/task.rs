@@ -1,8 +1,5 @@
-//! Lists of tasks, for `service ps` and `node ps`.
-//!
-//! Owns: their columns and order: newest attempt of a slot first, older ones below it.
-//! Does not know: which tasks are asked for.
-//! Invariant: a name is that of the slot, `web.3`, or of the node on global services.
+//! Task lists, for `service ps` and `node ps`. Each slot's newest task comes first, with older ones
+//! below it.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -43,7 +40,7 @@ pub(crate) struct PsOptions {
     pub(crate) no_trunc: bool,
 }
 
-/// A task with what its list shows besides.
+/// A task with the extra fields that its row shows.
 pub(crate) struct TaskRow {
     pub(crate) task: Task,
     pub(crate) spec: Arc<TaskSpec>,

@@ -1,8 +1,5 @@
-//! Commands against a daemon that is a fake, over a real socket.
-//!
-//! Owns: the fake: it answers what the tests need and refuses the rest by name.
-//! Does not know: what is printed; the forms are tested where they are made.
-//! Invariant: what was asked is kept, so that a test can look at it.
+//! Runs commands against a fake daemon over a real socket. The fake records the requests it gets,
+//! and rejects unexpected ones.
 
 use std::sync::{Arc, Mutex};
 
@@ -125,7 +122,7 @@ fn keys(waits: bool) -> Json {
     json!({ "Generation": 2, "Live": 3, "Away": 0, "Lags": lags })
 }
 
-/// The fake on a socket in a folder of its own.
+/// The fake daemon, on a socket in a temporary directory.
 struct Stage {
     fake: Fake,
     folder: TempDir,

@@ -1,7 +1,5 @@
-//! `shoal ui`: the cluster's page in the user's browser.
-//!
-//! Owns: starting its server and the browser. Does not know: the page.
-//! Invariant: an address is printed only when a manager has answered.
+//! `shoal ui`: serves the dashboard and opens it in the browser. The address is only printed once a
+//! manager has responded.
 
 use std::process::Stdio;
 
@@ -29,7 +27,7 @@ pub(super) async fn run(host: Host, url: String, args: &Ui) -> Result<(), CliErr
         port: args.port,
         title: manager_name(&host).await?,
         prefix: if url == HOST { "shoal".to_owned() } else { format!("shoal -H {url}") },
-        // This very program, also after an upgrade has replaced its file.
+        // This very executable, even after an upgrade has replaced its file.
         program: dashboard::Program { path: "/proc/self/exe".into(), host: url },
     };
     let dialer: dashboard::Dialer = Box::new(move || {

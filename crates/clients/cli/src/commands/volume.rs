@@ -1,7 +1,4 @@
-//! `shoal volume`.
-//!
-//! Owns: what is asked and shown of volumes. Does not know: how one is kept.
-//! Invariant: nothing is removed that a person was to be asked about first.
+//! `shoal volume`. Removals that need confirmation never happen without it.
 
 pub(crate) mod cluster;
 
@@ -191,7 +188,7 @@ async fn prune(daemon: &mut Daemon, args: &Prune) -> Result<(), CliError> {
     print_line(format!("\nTotal reclaimed space: {}", human::size(reclaimed)))
 }
 
-/// Returns the bytes that are free now.
+/// Returns the bytes reclaimed.
 pub(super) async fn remove_unused(
     daemon: &mut Daemon,
     wanted: &ListFilters,

@@ -1,7 +1,6 @@
-//! Keeping and forgetting a login, where docker's command would.
+//! Stores and erases registry credentials where the Docker CLI would.
 //!
-//! Owns: changes of docker's `config.json`. Does not know: whether a login is right.
-//! Invariant: whatever else the file says stays, and half a file is never seen.
+//! `config.json` is replaced atomically, and its other settings are preserved.
 
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -14,7 +13,7 @@ use serde_json::{Map, Value as Json, json};
 use super::{Config, DOCKER_HUB, DOCKER_HUB_KEY, HELPER_LIMIT, config_path, host_of, run_helper};
 use crate::error::CliError;
 
-/// Under which docker keeps the login to a registry.
+/// The key under which Docker stores a registry's credentials.
 pub(crate) fn server_of(registry: &str) -> String {
     match host_of(registry) {
         "" | DOCKER_HUB | "index.docker.io" | "registry-1.docker.io" => DOCKER_HUB_KEY.to_owned(),
@@ -22,7 +21,7 @@ pub(crate) fn server_of(registry: &str) -> String {
     }
 }
 
-/// Keeps a login, with the helper that the user has chosen, else in the file.
+/// Stores credentials with the configured helper, or else in the file.
 pub(crate) async fn keep(server: &str, username: &str, password: &str) -> Result<(), CliError> {
     if let Some(helper) = helper_of(server)? {
         let login = json!({ "ServerURL": server, "Username": username, "Secret": password });
@@ -38,7 +37,7 @@ pub(crate) async fn keep(server: &str, username: &str, password: &str) -> Result
     Ok(())
 }
 
-/// `false` when there was none.
+/// Returns `false` if there were none.
 pub(crate) async fn forget(server: &str) -> Result<bool, CliError> {
     if let Some(helper) = helper_of(server)? {
         tell(&helper, "erase", server).await?;
@@ -73,7 +72,7 @@ async fn tell(name: &str, action: &str, input: &str) -> Result<(), CliError> {
     }
 }
 
-/// Changes the logins of the file; gives what `edit` says, which is whether it changed anything.
+/// Edits the credentials in the file. `edit` returns whether it changed anything.
 fn change(
     path: &Path,
     edit: impl FnOnce(&mut Map<String, Json>) -> bool,
@@ -110,7 +109,7 @@ fn write(path: &Path, config: &Json) -> std::io::Result<()> {
         .and_then(|()| file.sync_all())
         .and_then(|()| std::fs::rename(&new, &path));
     if written.is_err() {
-        // What could not be written is of no use.
+        // Remove the partial file.
         let _ = std::fs::remove_file(&new);
     }
     written

@@ -1,8 +1,5 @@
-//! Mounts, secrets, devices and limits as they are typed.
-//!
-//! Owns: their grammar, which is docker's.
-//! Does not know: which of them make sense; the daemon says.
-//! Invariant: a key that is not known is refused by its name.
+//! Parses `--mount`, `--secret`, `--device`, `--gpus` and `--ulimit` in Docker's syntax. An unknown
+//! key is an error.
 
 use types::{
     BindOptions, DataId, DeviceMapping, DeviceRequest, FileReference, ImageOptions, Mount,
@@ -11,7 +8,7 @@ use types::{
 
 use crate::flags::values::parse_bytes;
 
-/// Fields between commas; one in quotes may hold some itself.
+/// Splits at commas, except within quotes.
 pub(crate) fn fields(text: &str) -> Result<Vec<String>, String> {
     let (mut fields, mut field, mut quoted) = (Vec::new(), String::new(), false);
     for c in text.chars() {
@@ -62,7 +59,7 @@ pub(crate) fn parse_mount(text: &str) -> Result<Mount, String> {
     Ok(mount)
 }
 
-/// Keys that need no value; `false`: it is none of them.
+/// Applies a key that needs no value. Returns `false` for any other key.
 fn apply_flag(mount: &mut Mount, key: &str, value: Option<&str>) -> Result<bool, String> {
     match key {
         "readonly" | "ro" => mount.read_only = flag(key, value)?,
@@ -132,7 +129,7 @@ fn recursive(bind: &mut BindOptions, value: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// A secret or config; its identity is found later.
+/// Parses a secret or config reference. Its ID is looked up later.
 pub(crate) fn parse_file(text: &str) -> Result<FileReference, String> {
     let mut file = FileReference {
         id: UNKNOWN,
@@ -170,7 +167,7 @@ pub(crate) fn parse_file(text: &str) -> Result<FileReference, String> {
     Ok(file)
 }
 
-/// Stands for an identity that is to be looked up.
+/// Stands in for an ID that has yet to be looked up.
 pub(crate) const UNKNOWN: DataId = DataId::MIN;
 
 /// `nofile=1024:2048`.

@@ -1,8 +1,4 @@
-//! Words for ports and networks.
-//!
-//! Owns: reading docker's short and long forms of `--publish` and `--network`.
-//! Does not know: which networks there are. Invariant: a text that docker refuses is refused here,
-//! with the part that is wrong.
+//! Parses a service's `--publish` and `--network`, in Docker's short and long forms.
 
 use std::net::IpAddr;
 

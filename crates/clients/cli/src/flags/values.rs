@@ -1,14 +1,11 @@
-//! Values as they are typed: sizes, durations, CPUs, `key=value`.
-//!
-//! Owns: the grammar of option values, docker's and Go's.
-//! Does not know: which option a value belongs to; the caller adds its name.
-//! Invariant: what is refused is quoted, with an example of what would be right.
+//! Parses simple flag values: sizes, durations, CPUs and `key=value` pairs. Errors quote the input
+//! and give a valid example.
 
 use types::{Labels, parse_decimal};
 
 pub(crate) use types::parse_duration;
 
-/// `512m`, `1.5GiB`, `4096`: binary units, as docker reads memory.
+/// `512m`, `1.5GiB`, `4096`: binary units, as Docker reads memory.
 pub(crate) fn parse_bytes(text: &str) -> Result<u64, String> {
     let wrong = || format!("`{text}` is not a size: write for example 512m or 2g");
     types::parse_size(text).ok_or_else(wrong)
@@ -36,7 +33,7 @@ pub(crate) fn parse_label(text: &str) -> Result<(String, String), String> {
     Ok((key.to_owned(), value.to_owned()))
 }
 
-/// Later ones win, as docker's.
+/// Later ones win, as Docker's.
 pub(crate) fn labels(pairs: &[(String, String)]) -> Labels {
     pairs.iter().cloned().collect()
 }

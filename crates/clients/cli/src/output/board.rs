@@ -1,7 +1,5 @@
-//! Progress of several things at once.
-//!
-//! Owns: one line for each on a terminal, and a line for each change elsewhere.
-//! Does not know: the things. Invariant: it writes to standard error, so results can be piped.
+//! Shows the progress of several items on standard error: one live line each on a terminal,
+//! otherwise a line per change.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -62,12 +60,13 @@ impl Board {
         })
     }
 
-    /// Leaves the lines as they are, so that other progress can follow; returns its kind.
+    /// Leaves the current lines in place so that other progress can follow, and returns the
+    /// progress mode.
     pub(crate) fn make_way(&self) -> Progress {
         let lines = self.lines.take();
         lines.values().for_each(ProgressBar::abandon);
         if self.screen.is_some() && !lines.is_empty() {
-            // The cursor stands at the end of the last line.
+            // The cursor is at the end of the last line.
             let _ = writeln!(std::io::stderr());
         }
         match self.screen {

@@ -1,7 +1,4 @@
-//! Amounts for people: `3 minutes`, `23.28GiB`, and names cut to a width.
-//!
-//! Owns: docker's wording and rounding. Does not know: what is measured.
-//! Invariant: the same input gives the same text; the time is an argument.
+//! Formats times, sizes and names for people, with Docker's wording and rounding.
 
 use base::Timestamp;
 pub(crate) use docker_api::human_duration as duration;
@@ -12,12 +9,12 @@ pub(crate) fn ago(now: Timestamp, then: Timestamp) -> String {
     format!("{} ago", duration(now.since(then)))
 }
 
-/// `4.26MB`: decimal units with three digits, as docker shows images.
+/// `4.26MB`: decimal units with three digits, as Docker shows images.
 pub(crate) fn size(bytes: u64) -> String {
     scaled(bytes, 1_000.0, &["B", "kB", "MB", "GB", "TB", "PB"], 3)
 }
 
-/// `23.28GiB`: binary units with four digits, as docker shows memory.
+/// `23.28GiB`: binary units with four digits, as Docker shows memory.
 pub(crate) fn memory(bytes: u64) -> String {
     scaled(bytes, 1_024.0, &["B", "KiB", "MiB", "GiB", "TiB", "PiB"], 4)
 }

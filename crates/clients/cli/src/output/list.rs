@@ -1,8 +1,5 @@
-//! A list of objects, printed as `--format` and `--quiet` ask.
-//!
-//! Owns: `table`, `table TEMPLATE`, `json`, plain templates and lists of ids.
-//! Does not know: objects; a row is the fields that templates may name.
-//! Invariant: a table has its head line even when nothing is listed.
+//! Prints a list of objects as `--format` and `--quiet` ask: a table, JSON, a template or IDs. A
+//! table has its header even when it is empty.
 
 use std::io::Write;
 

@@ -1,7 +1,5 @@
-//! What is printed: tables, templates, and amounts for people.
-//!
-//! Owns: the forms. Does not know: objects of the cluster; rows come from the commands.
-//! Invariant: what is written equals docker's, character by character, where docker has it.
+//! Output formatting: tables, templates, progress and human-readable amounts. Where Docker has the
+//! same output, it matches exactly.
 
 pub(crate) mod board;
 pub(crate) mod human;

@@ -1,6 +1,4 @@
-//! Published ports as lists show them.
-//!
-//! Owns: docker's form. Does not know: who publishes.
+//! Formats published ports for lists, as Docker does.
 
 use types::{HostPort, PortSpec, Service, Task};
 

@@ -1,7 +1,4 @@
-//! `inspect --pretty`: objects for people, laid out as docker's.
-//!
-//! Owns: the layout. Does not know: where the objects come from.
-//! Invariant: a line whose value is empty is left out, where docker leaves it out.
+//! `inspect --pretty`, in Docker's layout. Empty values are omitted where Docker omits them.
 
 use docker_api::object::{Node, PeerKeys};
 use types::{Labels, Resources, RestartCondition, Service, ServiceMode, TaskSpec, UpdateConfig};
@@ -77,7 +74,7 @@ pub(crate) fn node(node: &Node) -> String {
     page.0
 }
 
-/// A node's end of encrypted networks; nothing until it has said it.
+/// A node's WireGuard state, once it has reported it.
 fn encryption(page: &mut Page, said: Option<&PeerKeys>) {
     let Some(said) = said else { return };
     let mut keys: Vec<u32> = said.keys.keys().filter_map(|key| key.parse().ok()).collect();
@@ -140,7 +137,7 @@ pub(crate) fn service(service: &Service, networks: &[String]) -> String {
     page.0
 }
 
-/// As they were given; before that, as they were asked for.
+/// The allocated ports, or the requested ones before allocation.
 fn ports(page: &mut Page, service: &Service) {
     let given = service.endpoint.as_ref().map(|given| given.ports.as_slice());
     let ports = given.unwrap_or(service.spec.ports());

@@ -1,14 +1,12 @@
-//! One line that says how far something is.
-//!
-//! Owns: writing it over on a terminal, cut where it is narrow; elsewhere one line for each change.
-//! Does not know: what is waited for. Invariant: on a terminal nothing of it is left in the end.
+//! A single progress line. On a terminal it is overwritten and finally cleared; otherwise each
+//! change is a new line.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-/// Output of the status line where there is no terminal.
+/// What the status line does without a terminal.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Elsewhere {
     Lines,

@@ -1,7 +1,5 @@
-//! Columns in plain text, as Go's tabwriter sets them for docker.
-//!
-//! Owns: widths. Does not know: what stands in the cells.
-//! Invariant: a cell is at least ten wide, three spaces apart, and the last one is not padded.
+//! Aligns columns like the Docker CLI's tabwriter: at least ten wide, three spaces apart, and the
+//! last one unpadded.
 
 use std::fmt::Write;
 

@@ -1,8 +1,5 @@
-//! Go templates for `--format`, with docker's functions.
-//!
-//! Owns: parsing and rendering them, and turning JSON into their values.
-//! Does not know: what is shown.
-//! Invariant: a template that is wrong is refused before anything is printed.
+//! Go templates for `--format`, with Docker's functions. An invalid template is rejected before
+//! anything is printed.
 
 use std::collections::HashMap;
 
@@ -34,7 +31,7 @@ impl Template {
     }
 }
 
-/// The words of an error, which may quote the whole object with its variables.
+/// Shortens an error that may quote the whole object, including its environment variables.
 fn without_value(error: &str) -> String {
     if let Some((_, rest)) = error.split_once("no field `") {
         let field = rest.split('`').next().unwrap_or_default();
@@ -51,7 +48,7 @@ fn wrong(text: &str, message: &str) -> CliError {
     CliError::usage("--format", format!("template `{text}`: {message}"))
 }
 
-/// In docker's formats `\t` and `\n` stand for the characters. Inside of `{{ }}` the template reads
+/// In Docker's formats `\t` and `\n` stand for the characters. Inside of `{{ }}` the template reads
 /// them itself.
 fn unescape(text: &str) -> String {
     let plain = |text: &str| text.replace("\\t", "\t").replace("\\n", "\n");
@@ -199,7 +196,7 @@ fn truncate(args: &[Value]) -> Result<Value, FuncError> {
     Ok(text.chars().take(length).collect::<String>().into())
 }
 
-/// Go's labels are texts, and one that is not there is an empty one.
+/// As in Go, a missing label is the empty string.
 fn index(args: &[Value]) -> Result<Value, FuncError> {
     let found = gtmpl_ng::funcs::index(args)?;
     Ok(if matches!(found, Value::NoValue) { "".into() } else { found })

@@ -1,4 +1,4 @@
-//! What ends the wait for a service, and when.
+//! Tests when the wait for a service ends.
 
 use base::Id;
 use types::{
@@ -94,7 +94,7 @@ fn tasks_that_a_changed_placement_leaves_in_place_are_as_wanted() {
     let mut judge = Judge::new(Timestamp(0));
     assert_eq!(look(&mut judge, &service, &tasks, 0), "wait");
     assert_eq!(look(&mut judge, &service, &tasks, 5), "converged");
-    // One that runs something else is not, however long it runs.
+    // A task with a different spec never counts, however long it runs.
     Arc::make_mut(&mut tasks[0].spec).container.image = "old".into();
     let mut judge = Judge::new(Timestamp(0));
     assert_eq!(look(&mut judge, &service, &tasks, 0), "wait");
@@ -164,7 +164,7 @@ fn a_place_that_another_task_is_about_to_leave_is_waited_for() {
     assert_eq!(look(&mut judge, &service, &tasks, 41), "wait", "now the place is free");
     assert_eq!(look(&mut judge, &service, &tasks, 60), "wait");
     assert_eq!(look(&mut judge, &service, &tasks, 61), "port in use");
-    // Its node is lost, and nobody will say that it has stopped.
+    // Its node is lost, so its stop will never be reported.
     tasks[0].task.status.state = TaskState::Running;
     let mut judge = Judge::new(Timestamp(0));
     assert_eq!(look(&mut judge, &service, &tasks, 0), "wait");

@@ -1,7 +1,5 @@
-//! `compose build` and `push`, and the builds of other commands.
-//!
-//! Owns: the fields of `build`, and the order of builds. Does not know: when an image is wanted.
-//! Invariant: a service that another one has as a context is built before it.
+//! `compose build` and `compose push`, and the builds that other commands need. A service is built
+//! before those that use it as a context.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -97,7 +95,7 @@ impl Context<'_> {
         self.chosen.iter().map(String::as_str).filter(|name| self.service(name)["build"].is_given())
     }
 
-    /// Builds these services, side by side where they do not need each other.
+    /// Builds these services, concurrently where they don't depend on each other.
     pub(super) async fn build(
         &self,
         names: Vec<&str>,
@@ -129,7 +127,7 @@ impl Context<'_> {
         Ok(responses)
     }
 
-    /// A name that the project has made up belongs to no registry.
+    /// Skips image names that the project generated, since they belong to no registry.
     async fn push(&self) -> Result<(), CliError> {
         let services = self.buildable().map(|name| self.service(name));
         let names =

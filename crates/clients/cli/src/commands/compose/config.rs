@@ -1,6 +1,4 @@
-//! `compose config`.
-//!
-//! Owns: its forms of output. Does not know: a daemon.
+//! `compose config`: prints the resolved project, without contacting a daemon.
 
 use std::path::PathBuf;
 

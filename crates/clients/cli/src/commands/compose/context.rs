@@ -1,7 +1,6 @@
-//! A project together with its containers.
+//! The context of a Compose command: the project, the selected services and their containers.
 //!
-//! Owns: which services a command is about, and working on them in the order of dependencies.
-//! Does not know: any command. Invariant: only containers with the project's label are seen.
+//! Only containers with the project's label are considered.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -23,7 +22,7 @@ use crate::error::CliError;
 use crate::output::board::{Board, Progress};
 use crate::project;
 
-/// Time between two looks at containers that are waited for.
+/// How often to poll containers that are waited for.
 pub(super) const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// Requests at a time; each has a connection.
 pub(super) const PARALLEL_MAX: usize = 8;
@@ -39,7 +38,7 @@ pub(super) struct Context<'a> {
     /// Idle connections: one over ssh takes long to open.
     idle: RefCell<Vec<Daemon>>,
     pub(super) project: Project,
-    /// The services that the command is about.
+    /// The services that the command applies to.
     pub(super) chosen: BTreeSet<String>,
     pub(super) board: Board,
 }
@@ -77,7 +76,7 @@ impl Container {
         names.find(|name| !name.contains('/')).unwrap_or_default()
     }
 
-    /// Its name in the progress.
+    /// Its name in the progress display.
     pub(super) fn line(&self) -> String {
         format!("container {}", self.name())
     }
@@ -102,8 +101,8 @@ impl<'a> Opener<'a> {
         self.context(project::load(&self.options(names)?)?, names)
     }
 
-    /// For commands about containers that exist. With a name and no file their labels are the
-    /// project: a file that happens to be in this folder may be another project's.
+    /// For commands on existing containers. Given a name but no file, it rebuilds the project from
+    /// their labels, since a file in this directory may belong to another project.
     pub(super) async fn open(self, names: &[String]) -> Result<Context<'a>, CliError> {
         let options = self.options(names)?;
         let is_by_name = self.source.project_name.is_some() && self.source.file.is_empty();
@@ -163,7 +162,7 @@ impl Context<'_> {
         if let Some(daemon) = idle { Ok(daemon) } else { connect(self.host).await }
     }
 
-    /// Lends a connection for requests that are answered whole.
+    /// Lends a pooled connection for requests that don't stream.
     pub(super) async fn ask<T>(
         &self,
         work: impl AsyncFnOnce(&mut Daemon) -> Result<T, CliError>,
@@ -248,8 +247,8 @@ impl Context<'_> {
         })
     }
 
-    /// Works on the chosen services side by side, as far as the order allows. After a failure no
-    /// further one begins.
+    /// Runs `work` on the selected services, concurrently where the order allows. After a failure,
+    /// no further service is started.
     pub(super) async fn in_order(
         &self,
         order: Order,
@@ -280,7 +279,7 @@ impl Context<'_> {
     }
 }
 
-/// Works on several things at a time, and on all of them though one fails.
+/// Runs `work` on several items at a time, and finishes them all even if one fails.
 pub(super) async fn each<T>(
     items: impl IntoIterator<Item = T>,
     work: impl AsyncFn(T) -> Result<(), CliError>,

@@ -1,7 +1,6 @@
-//! Commands that stop, start and remove the containers of a project.
+//! The Compose commands that start, stop and remove containers.
 //!
-//! Owns: their options, and what `down` removes. Does not know: hooks.
-//! Invariant: volumes go only with `--volumes`, and never external ones or another project's.
+//! Volumes are only removed with `--volumes`, and never external ones or another project's.
 
 use compose::Node;
 use docker_api::escaped;
@@ -140,7 +139,7 @@ pub(super) async fn down(at: Opener<'_>, args: &Down) -> Result<(), CliError> {
     let mut used = context.project.clone();
     used.select(&context.chosen);
     used.drop_unused();
-    // Without files, only the labels say what is the project's.
+    // Without files, only the labels say what belongs to the project.
     let takes_all = used.files.is_empty() && args.stop.services.names.is_empty();
     for kind in ["networks"].into_iter().chain(args.volumes.then_some("volumes")) {
         let listed: Json = context.get(&context.filters().of(&format!("/{kind}"))).await?;
@@ -161,7 +160,7 @@ pub(super) async fn down(at: Opener<'_>, args: &Down) -> Result<(), CliError> {
 }
 
 impl Context<'_> {
-    /// Chooses also the services that depend on chosen ones in this way.
+    /// Also selects the services that depend on selected ones in this way.
     fn add_dependents(&mut self, counts: impl Fn(&Node) -> bool) {
         for name in self.project.start_order().unwrap_or_default() {
             let needs = &self.project.root["services"][name]["depends_on"];

@@ -1,8 +1,7 @@
-//! Bringing the containers of services to what the files say.
+//! Creates, replaces and removes containers until they match the Compose files.
 //!
-//! Owns: which containers are made, replaced and removed. Does not know: how they start.
-//! Invariant: a replacement is made before the old container goes, and inherits its anonymous
-//! volumes. A replacement that was interrupted is finished by the next run.
+//! A replacement is created before the old container is removed, and inherits its anonymous
+//! volumes. An interrupted replacement is finished by the next run.
 
 use compose::container::{self, Replica, label};
 use compose::{Node, Target};
@@ -159,7 +158,8 @@ impl Context<'_> {
         }
     }
 
-    /// The replicas, after those with the passing name of a replacement are removed or renamed.
+    /// Returns the replicas, after removing or renaming those that still have a replacement's
+    /// temporary name.
     async fn settled(&self, service: &str) -> Result<Vec<Container>, CliError> {
         let (all, mut is_changed) = (self.replicas(service).await?, false);
         for one in &all {

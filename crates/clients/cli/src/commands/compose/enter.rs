@@ -1,7 +1,4 @@
-//! `compose exec`, `run` and `cp`.
-//!
-//! Owns: choosing the container, and the changes that `run` makes to a service.
-//! Does not know: terminals and archives; the commands for containers do.
+//! `compose exec`, `compose run` and `compose cp`.
 
 use std::io::{IsTerminal, stdin, stdout};
 

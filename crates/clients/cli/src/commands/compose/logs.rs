@@ -1,7 +1,7 @@
-//! The output of a project's containers, line by line with their names.
+//! `compose logs`: prints the output of a project's containers with their names, following restarts
+//! and new containers.
 //!
-//! Owns: following containers over restarts, and new ones. Does not know: why they end.
-//! Invariant: each line is printed once and whole: positions are times of the daemon's clock.
+//! Each line is printed exactly once. Positions are timestamps from the daemon's clock.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,7 +76,7 @@ pub(super) struct Follower<'a> {
 struct Position {
     /// Time of the last line that was printed.
     line_ns: Option<u64>,
-    /// `FinishedAt` of the last end that was told.
+    /// `FinishedAt` of the last exit that was reported.
     end: Json,
 }
 
@@ -104,7 +104,7 @@ impl<'a> Follower<'a> {
         Self { context, look, shown, index, first_query, width, positions }
     }
 
-    /// Leaves out the lines and ends of the past.
+    /// Skips past output and exits.
     pub(super) async fn from_now(
         context: &'a Context<'a>,
         look: &Look,
@@ -177,7 +177,7 @@ impl<'a> Follower<'a> {
         on_exit: &dyn Fn(&str, i32),
     ) -> Result<(), CliError> {
         let is_shown = self.shown.contains(one.service());
-        // Asked first: all lines of an end that is told are printed before it.
+        // Inspect first, so that all lines before an exit are printed before it is reported.
         let Some(shown) = self.context.find(&one.path("/json")).await? else { return Ok(()) };
         let state = &shown["State"];
         let has_ended = state["Status"] == "exited" || state["Status"] == "restarting";
@@ -217,7 +217,7 @@ impl<'a> Follower<'a> {
             rest.try_for_each(|line| self.print_line(one, line, after))
         });
         match printed.await {
-            // It is gone, or keeps no logs.
+            // The container is gone, or keeps no logs.
             Err(CliError {
                 code: Some(ErrorCode::NotFound | ErrorCode::Unimplemented), ..
             }) => Ok(()),
@@ -247,7 +247,7 @@ impl<'a> Follower<'a> {
     }
 }
 
-/// Of the terminal's own palette, without red.
+/// Colours from the terminal's own palette, without red.
 const COLOURS: [u8; 10] = [6, 3, 2, 5, 4, 14, 11, 10, 13, 12];
 /// A longer line is printed in parts.
 const LINE_BYTES_MAX: usize = 1 << 20;

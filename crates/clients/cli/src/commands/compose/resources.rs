@@ -1,7 +1,7 @@
-//! The images, networks and volumes that containers need.
+//! Pulls or builds the images, and creates the networks and volumes, that a project's containers
+//! need.
 //!
-//! Owns: when to pull or build, and making networks and volumes. Does not know: containers.
-//! Invariant: a volume is never replaced, and nothing of another project is changed.
+//! A volume is never replaced, and nothing of another project is changed.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,6 +1,4 @@
-//! Commands that only look: `ps`, `ls`, `top`, `port` and `events`.
-//!
-//! Owns: their columns, which are Compose's. Does not know: the files, beyond names of services.
+//! The read-only Compose commands: `ps`, `ls`, `top`, `port` and `events`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,7 +1,6 @@
-//! Starting and stopping containers, with all that the files want around it.
+//! Starts and stops a project's containers, with dependencies, hooks and inline secrets.
 //!
-//! Owns: waiting for dependencies, hooks, and copying inline secrets. Does not know: commands.
-//! Invariant: a wait ends when its container ends or turns unhealthy.
+//! A wait fails if its container exits or turns unhealthy.
 
 use compose::Node;
 use compose::container::{InlineFile, inline_files, label};
@@ -264,7 +263,8 @@ pub(super) enum Goal {
 }
 
 impl Goal {
-    /// The word for the reached state, or why it will not be reached. `None`: not yet.
+    /// Returns the name of the state once it is reached, or why it never will be. `None` means keep
+    /// waiting.
     fn judge(self, state: &Json) -> Option<Result<&'static str, String>> {
         let (code, health) = (&state["ExitCode"], &state["Health"]);
         let ended = Some(Err(format!("exited with code {code}")));
@@ -278,7 +278,7 @@ impl Goal {
                 Some(Err(format!("is unhealthy: {:?}", last.unwrap_or_default().trim())))
             }
             ("running", None) if self == Self::Ready => Some(Ok("Running")),
-            // A program that has just ended has no process and no health.
+            // A container that has just exited has no process and no health status.
             ("running", None) if state["Pid"] == 0 => None,
             ("running", None) => Some(Err("has no health check".to_owned())),
             // A job may be tried again by its policy.

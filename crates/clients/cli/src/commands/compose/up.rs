@@ -1,7 +1,5 @@
-//! `compose up`, `create` and `scale`.
-//!
-//! Owns: the order of their steps, and the end of `up` in the foreground.
-//! Does not know: single containers. Invariant: in the foreground, Ctrl+C stops the services.
+//! `compose up`, `compose create` and `compose scale`. In the foreground, Ctrl+C stops the
+//! services.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -172,7 +170,7 @@ async fn foreground(context: &Context<'_>, args: &Up) -> Result<i32, CliError> {
     let (abort, mut aborted) = tokio::sync::mpsc::channel(1);
     let may_end = Cell::new(false);
     let on_exit = |service: &str, code: i32| {
-        // The end of a job that others wait for is the beginning of their run.
+        // A job that other services wait for is expected to exit.
         let is_step = code == 0 && context.project.is_awaited(service);
         let at_any = options.abort_on_container_exit || options.exit_code_from.is_some();
         if (at_any && !is_step) || (options.abort_on_container_failure && code != 0) {

@@ -1,8 +1,7 @@
-//! `compose watch`: changed files go into running containers.
+//! `compose watch`: syncs changed files into running containers, or rebuilds them.
 //!
-//! Owns: noticing changes, and the actions of `develop.watch`. Does not know: Dockerfiles.
-//! Invariant: changes are found by comparing two scans, so none is lost while a sync goes on, and
-//! shared folders of virtual machines, which have no inotify, work too.
+//! Changes are found by comparing scans. That loses none during a sync, and works on shared VM
+//! directories, which lack inotify.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -66,14 +65,14 @@ pub(super) fn check(context: &Context<'_>) -> Result<(), CliError> {
         .ok_or_else(|| CliError::failed("no service has `develop.watch`"))
 }
 
-/// Goes on until it is interrupted.
+/// Runs until it is interrupted.
 pub(super) async fn watch(context: &Context<'_>, policy: &Policy) -> Result<(), CliError> {
     let filter = |(name, rule)| Filter::new(&context.service(String::as_str(name))["build"], rule);
     let filters: Vec<Filter<'_>> = rules(context).map(filter).collect::<Result<_, _>>()?;
     let first =
         |one: &Filter<'_>| if one.rule["initial_sync"].is_set() { Scan::new() } else { one.scan() };
     let mut known: Vec<Scan> = filters.iter().map(first).collect();
-    // The next change may mend what this one broke.
+    // The next change may fix what this one broke.
     let warn = |error: CliError| context.board.warn(&error.message);
     context.board.done("watch", "Enabled");
     loop {
@@ -103,7 +102,7 @@ fn is_rebuild(rule: &Node) -> bool {
     rule["action"].text() == "rebuild"
 }
 
-/// The old containers go on if the build fails.
+/// If the build fails, the old containers keep running.
 async fn rebuild(context: &Context<'_>, policy: &Policy) -> Result<(), CliError> {
     let old = context.containers().await?;
     context.build(context.buildable().collect(), &Overrides::default()).await?;

@@ -1,8 +1,7 @@
-//! `shoal start` and `shoal attach`, and a container in the foreground.
+//! `shoal start` and `shoal attach`, and running a container in the foreground.
 //!
-//! Owns: the order of attach, wait and start. Does not know: terminals.
-//! Invariant: attach and wait are in place before the start, so that neither the first output nor
-//! the exit code of a container that removes itself is lost.
+//! Attach and wait are set up before the start, so neither the first output nor the exit code of a
+//! `--rm` container is lost.
 
 use std::time::Duration;
 
@@ -140,7 +139,7 @@ impl<'a> Foreground<'a> {
         let (_, taken) = join(daemon, self.path, self.streams, self.keys).await?;
         let condition = if self.auto_remove { "removed" } else { "next-exit" };
         let exit = begin_wait(daemon, self.path, condition).await?;
-        // Signals that come during the start are kept for the program.
+        // Signals that arrive during the start are kept for the container.
         let session = self.session();
         if let Err(error) = daemon.act(Method::POST, &format!("{}/start", self.path)).await {
             if self.auto_remove {
@@ -164,7 +163,7 @@ async fn join(
     daemon.take_over(&format!("{path}/attach?{query}"), None).await
 }
 
-/// Returns once the daemon has begun to wait, which the head of its answer says.
+/// Returns once the daemon is waiting, which it signals by sending the response headers.
 async fn begin_wait(
     daemon: &Daemon,
     path: &str,

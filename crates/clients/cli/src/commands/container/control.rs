@@ -1,7 +1,6 @@
-//! Commands that change the state of containers: `stop`, `kill`, `rm`, `update` and their like.
+//! `stop`, `kill`, `rm`, `update` and the other commands that change a container's state.
 //!
-//! Owns: their options and requests. Does not know: streams.
-//! Invariant: a name is printed once the daemon has done what was asked, in the order given.
+//! Each name is printed once the daemon is done with it, in the order given.
 
 use docker_api::escaped;
 use docker_api::object::Created;
@@ -84,7 +83,7 @@ pub(super) struct ExitStatus {
     pub(super) error: Json,
 }
 
-/// One after the other: a container may need the one before it.
+/// One at a time, since a container may need the previous one.
 pub(super) async fn in_order(
     daemon: &mut Daemon,
     names: &[String],
@@ -98,7 +97,7 @@ pub(super) async fn in_order(
     failures.finish()
 }
 
-/// Side by side, so that grace periods do not add up.
+/// Concurrently, so that grace periods don't add up.
 async fn at_once(
     daemon: &mut Daemon,
     names: &[String],
@@ -173,5 +172,4 @@ pub(super) async fn update(daemon: &mut Daemon, args: &Update) -> Result<(), Cli
     failures.finish()
 }
 
-/// Connections at a time.
 const AT_ONCE_MAX: usize = 50;

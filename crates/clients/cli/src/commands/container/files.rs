@@ -1,7 +1,4 @@
-//! `shoal diff`, `export` and `commit`: the file system of a container as a whole.
-//!
-//! Owns: their options and requests. Does not know: layers.
-//! Invariant: an archive is never written to a terminal.
+//! `shoal diff`, `export` and `commit`. An archive is never written to a terminal.
 
 use std::path::PathBuf;
 

@@ -1,7 +1,5 @@
-//! `shoal ps`: the containers of one node.
-//!
-//! Owns: their columns. Does not know: filters; the daemon checks and applies them.
-//! Invariant: sizes, which cost a walk of each layer, are asked for only when they are shown.
+//! `shoal ps`: lists the containers of one node. Sizes require walking each layer, so they are only
+//! requested when shown.
 
 use base::Timestamp;
 use serde::Deserialize;

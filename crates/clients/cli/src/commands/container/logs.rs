@@ -1,7 +1,4 @@
-//! `shoal logs`: the output of one container.
-//!
-//! Owns: its options. Does not know: where logs are kept.
-//! Invariant: the bytes of a log are written as they are.
+//! `shoal logs`: prints one container's output, byte for byte.
 
 use std::io::Write;
 
@@ -36,7 +33,7 @@ pub(crate) struct Logs {
     pub(crate) container: String,
 }
 
-/// A container that is none may be a service, whose logs are asked for in another way.
+/// If the name is a service rather than a container, points to the right command.
 async fn with_service(daemon: &mut Daemon, name: &str, error: CliError) -> CliError {
     match daemon.show(&format!("/services/{}", escaped(name))).await {
         Ok(_) => error.hint(format!("`shoal service logs {name}` shows those of all its tasks")),
@@ -69,7 +66,7 @@ pub(super) async fn logs(daemon: &mut Daemon, args: &Logs) -> Result<(), CliErro
     Ok(())
 }
 
-/// The output of a program, in the body of an answer.
+/// A container's output, in a response body.
 pub(crate) struct Output {
     body: docker_api::Body,
     /// `None`: it is a terminal's, which has no frames.

@@ -1,7 +1,4 @@
-//! `shoal port`, and the ports in a list of containers.
-//!
-//! Owns: docker's forms of them. Does not know: how a port is published.
-//! Invariant: the order is that of the container's ports, whatever the daemon's.
+//! `shoal port`, and the PORTS column of `ps`. Ports are sorted by the container's port.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +61,8 @@ pub(super) struct ListedPort {
     protocol: String,
 }
 
-/// Ports that keep their number, neighbours as a range; then the others one by one.
+/// Lists ports that are published under their own number first, with consecutive ones as ranges,
+/// and then the others.
 pub(super) fn column(ports: &[ListedPort]) -> String {
     let mut ports: Vec<&ListedPort> = ports.iter().collect();
     ports.sort();

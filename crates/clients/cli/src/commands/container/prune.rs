@@ -1,7 +1,4 @@
-//! `shoal container prune`.
-//!
-//! Owns: its question and report. Does not know: which containers are stopped.
-//! Invariant: nothing is removed before a person, or `--force`, has said yes.
+//! `shoal container prune`, which asks for confirmation unless `--force` is given.
 
 use serde::Deserialize;
 
@@ -28,7 +25,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Pruning) -> Result<(), CliEr
     print_line(format!("Total reclaimed space: {}", human::size(reclaimed)))
 }
 
-/// Returns the bytes that are free now.
+/// Returns the bytes reclaimed.
 pub(crate) async fn remove_stopped(
     daemon: &mut Daemon,
     wanted: &ListFilters,

@@ -1,8 +1,6 @@
-//! `shoal create` and `shoal run`.
+//! `shoal create` and `shoal run`, including pulling a missing image and the exit codes 125 to 127.
 //!
-//! Owns: the pull of a missing image, the ID file, and the exit codes 125 to 127.
-//! Does not know: the options of a container.
-//! Invariant: the standard output has nothing but the ID, or the program's own output.
+//! Standard output carries only the container ID, or the container's own output.
 
 use std::fs::File;
 use std::io::{ErrorKind, Write};
@@ -63,8 +61,8 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Run) -> Result<(), CliError>
     ended_with(foreground.start(daemon).await.map_err(own)?)
 }
 
-/// Gives a failure of `run` an exit code that is not taken for the program's. The API tells a
-/// missing program from other failures only by the text.
+/// Gives a failure of `run` an exit code that can't be mistaken for the container's. The API only
+/// tells a missing executable from other failures by its message.
 pub(super) fn own(error: CliError) -> CliError {
     let says = |texts: [&str; 2]| {
         error.code.is_some() && texts.iter().any(|text| error.message.contains(text))

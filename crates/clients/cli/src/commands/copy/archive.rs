@@ -1,6 +1,6 @@
 //! Packs and unpacks the archives of `shoal cp` on the client's host.
 //!
-//! Invariant: nothing outside the path that the user named is read or written. That holds for any
+//! Nothing outside the path that the user named is read or written. That holds for any
 //! archive, for symlinks that an earlier copy left behind, and for a directory that a running
 //! container changes meanwhile.
 

@@ -1,7 +1,5 @@
-//! `shoal import`, and the options that it shares with `commit`.
-//!
-//! Owns: how a new image is named and described. Does not know: what an archive holds.
-//! Invariant: a wrong name is refused before the archive is sent.
+//! `shoal import`, and the options it shares with `commit`. An invalid name is rejected before the
+//! archive is sent.
 
 use std::fs::File;
 use std::io::{self, Read};

@@ -1,7 +1,5 @@
-//! `shoal push` and `shoal search`.
-//!
-//! Owns: their options and output. Does not know: registries; the daemon asks them.
-//! Invariant: a request carries the login of the registry that it names, and no other.
+//! `shoal push` and `shoal search`. A request only carries the credentials of the registry that it
+//! names.
 
 use docker_api::escaped;
 use http::{Method, Response};

@@ -1,7 +1,4 @@
-//! `shoal image save`.
-//!
-//! Owns: where the archive goes. Does not know: what is in it.
-//! Invariant: a file that is there is replaced by a whole archive, or stays.
+//! `shoal image save`. An existing file is only replaced by a complete archive.
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
@@ -36,7 +33,7 @@ pub(crate) async fn download(
     let Some(file) = output else {
         return copy(&mut body, &mut io::stdout().lock(), Path::new("standard output")).await;
     };
-    // A device or a pipe is written to; nothing could take its place.
+    // Devices and pipes are written to directly, since they can't be replaced by a rename.
     if file.metadata().is_ok_and(|meta| !meta.is_file() && !meta.is_dir()) {
         let mut out = File::options().write(true).open(file).map_err(|error| bad(file, &error))?;
         return copy(&mut body, &mut out, file).await;

@@ -1,7 +1,5 @@
-//! The spec of a new network.
-//!
-//! Owns: how it is made of options, and whose the network will be.
-//! Does not know: what is free. Invariant: docker's words and defaults.
+//! Builds the spec of a new network from the flags of `network create`, and decides whether it is
+//! local or cluster-wide.
 
 use std::net::IpAddr;
 

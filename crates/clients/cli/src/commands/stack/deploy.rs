@@ -1,7 +1,4 @@
-//! `stack deploy` and `stack diff`.
-//!
-//! Owns: carrying a plan out, and waiting for its services. Does not know: how it is made.
-//! Invariant: an object that the plan leaves alone gets no request.
+//! `stack deploy` and `stack diff`: applies or prints a plan. Unchanged objects get no request.
 
 use std::time::Instant;
 
@@ -108,7 +105,7 @@ pub(super) async fn deploy(daemon: &mut Daemon, args: &Deploy) -> Result<(), Cli
     wait(daemon, &board, results, (since, &args.waiting)).await
 }
 
-/// Returns the word for the result.
+/// Returns the status to display.
 async fn apply(
     daemon: &mut Daemon,
     board: &Board,

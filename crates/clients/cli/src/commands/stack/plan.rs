@@ -1,7 +1,7 @@
-//! The difference between a project and the cluster.
+//! Compares a project with the cluster, to find the objects that a deploy creates, updates and
+//! removes.
 //!
-//! Owns: which objects a deploy makes, changes and removes. Does not know: how that is shown.
-//! Invariant: making a plan changes nothing, and `diff` and `deploy` use the same one.
+//! Planning changes nothing, and `diff` and `deploy` use the same plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -115,7 +115,7 @@ impl Plan {
             if resolves && !digests.contains_key(image) {
                 digests.insert(image.clone(), pin::resolve(daemon, image, login.as_ref()).await);
             }
-            // A registry that is away is no reason to replace tasks.
+            // An unreachable registry is no reason to replace tasks.
             let known = known.filter(|known| is_pin_of(known, image));
             let resolved = digests.get(image).cloned().flatten().filter(|_| resolves);
             *image = resolved.or(known).unwrap_or_else(|| image.clone());
@@ -154,7 +154,7 @@ fn is_pin_of(pinned: &str, image: &str) -> bool {
     name(pinned.split('@').next().unwrap_or_default()) == name(image)
 }
 
-/// Takes over the settings that commands have changed and the files say nothing of.
+/// Keeps the settings that commands have changed and that the files don't mention.
 fn keep_live_settings(
     project: &Project,
     name: &str,
@@ -209,7 +209,7 @@ async fn resource(
     Ok((answer["Equal"] != true).then_some(ResourceChange { kind, body, update }))
 }
 
-/// `true` if `whole` has all that `part` says.
+/// `true` if `whole` contains everything in `part`.
 fn holds(whole: &Json, part: &Json) -> bool {
     match (whole, part) {
         (_, Json::Object(part)) => part.iter().all(|(key, one)| holds(&whole[key], one)),

@@ -1,7 +1,6 @@
 //! `shoal swarm backup`, `restore`, `rejoin` and `unknown`, and `shoal service adopt`.
 //!
-//! Owns: the files on the client's side. Does not know: what is in them.
-//! Invariant: a file that is there is replaced by a whole one, whose key is on disk or printed.
+//! An existing file is only replaced by a complete backup whose key has been saved or printed.
 
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -121,7 +120,7 @@ async fn write_file(daemon: &mut Daemon, args: &Backup, path: &Path) -> Result<(
     if args.key_file.as_deref().is_some_and(|key| resolved(key) == resolved(path)) {
         return Err(CliError::usage("--key-file", "name another file than that of the backup"));
     }
-    // A rename would take the place of a device.
+    // A rename would replace a device file.
     if path.metadata().is_ok_and(|meta| !meta.is_file()) {
         return Err(CliError::usage("FILE", "name a regular file"));
     }

@@ -15,7 +15,7 @@ use crate::commands::volume::cluster::age;
 use crate::error::CliError;
 
 const SCHEDULE: &str = "/shoal/swarm/backup/schedule";
-/// `info` is what people run when a cluster has no leader.
+/// Short, because people run `info` when the cluster has no leader.
 const INFO_LIMIT: Duration = Duration::from_secs(1);
 
 pub(super) async fn set(

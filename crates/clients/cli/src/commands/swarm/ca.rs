@@ -1,7 +1,4 @@
-//! `shoal swarm ca`.
-//!
-//! Owns: showing the authority, and how far the nodes are while another one takes over.
-//! Does not know: how a node follows.
+//! `shoal swarm ca`: prints or rotates the cluster CA, with progress.
 
 use docker_api::object::{Node, Swarm};
 
@@ -27,7 +24,7 @@ pub(super) async fn run(daemon: &mut Daemon, args: &Ca) -> Result<(), CliError> 
     print_line(swarm.tls_info.trust_root.trim_end())
 }
 
-/// Waits until every node trusts the new authority alone; `false` when the user does not want to.
+/// Waits until every node trusts only the new CA. Returns `false` if the user interrupts.
 async fn follow_authority(daemon: &mut Daemon, quiet: bool) -> Result<bool, CliError> {
     let hint = "the change goes on when these nodes are back, or removed with \
                 `shoal node rm --force NODE`";

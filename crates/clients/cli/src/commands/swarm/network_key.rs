@@ -1,6 +1,4 @@
-//! `shoal swarm rotate-network-key`.
-//!
-//! Owns: how far the nodes are. Does not know: how a node changes its key.
+//! `shoal swarm rotate-network-key`: rotates the WireGuard keys, with progress.
 
 use docker_api::object::NetworkKeys;
 
@@ -16,7 +14,7 @@ pub(super) async fn rotate(daemon: &mut Daemon, args: &RotateNetworkKey) -> Resu
     let hint = "the change goes on; see the log of the daemon on these nodes";
     let look = async || {
         now = daemon.get("/shoal/network-key").await?;
-        // Who changed the keys once more after this one found it finished.
+        // If someone has rotated the keys again, this rotation must have finished.
         let waits = !now.lags.is_empty() && now.generation == wanted;
         Ok(waits.then(|| Waiting { progress: progress(&now), late: self::waits(&now) }))
     };

@@ -1,7 +1,6 @@
-//! The commands of `shoal volume` that ask the managers.
+//! The `shoal volume` commands that go to the managers: listing, moving, backups and restores.
 //!
-//! Owns: the words for copies and backups. Does not know: how data is moved.
-//! Invariant: a copy or a backup that is only asked for does not count as one.
+//! A standby or backup that is only configured, but doesn't exist yet, is not shown as protection.
 
 use std::time::Duration;
 
@@ -133,7 +132,7 @@ pub(super) async fn run(daemon: &mut Daemon, command: Command) -> Result<(), Cli
     print_line(answer["Message"].as_str().unwrap_or(&volume))
 }
 
-/// A time of `volume backups` means that backup, also when it is cut to whole seconds.
+/// A time from `volume backups` selects that backup, even if it was truncated to seconds.
 fn moment(text: &str) -> Result<Timestamp, CliError> {
     match base::time::parse_rfc3339_ns(text) {
         Some(ns) => Ok(Timestamp(ns / 1_000_000 + if text.contains('.') { 0 } else { 999 })),
@@ -224,7 +223,7 @@ async fn backups(daemon: &mut Daemon, volume: &str, format: &ListFormat) -> Resu
     BACKUPS.print(format, &all.iter().map(row).collect::<Vec<_>>())
 }
 
-/// The line of `shoal info`; `None` without volumes, and when no leader tells of them at once.
+/// The line for `shoal info`. `None` without volumes, or if no leader responds at once.
 pub(crate) async fn info_line(daemon: &mut Daemon) -> Option<String> {
     summary(tokio::time::timeout(INFO_LIMIT, daemon.get(ALL)).await.ok()?.ok()?)
 }
@@ -286,7 +285,7 @@ const BACKUPS: List = List {
     id: "ID",
 };
 
-/// `info` is what people ask when a cluster has no leader.
+/// Short, because people run `info` when the cluster has no leader.
 const INFO_LIMIT: Duration = Duration::from_secs(1);
 const NAMES_CHARS_MAX: usize = 80;
 

@@ -1,7 +1,5 @@
-//! Options for the health check of a standalone container.
-//!
-//! Owns: their names and help. Does not know: the image's own check.
-//! Invariant: a setting that is not given is not sent, so that the image's holds.
+//! The health check options of a standalone container. Unset ones are not sent, so the image's
+//! settings apply.
 
 use serde::Serialize;
 use serde_json::{Value as Json, json};

@@ -1,7 +1,6 @@
-//! Options for the privileges, devices and namespaces of a standalone container.
+//! The privilege, device and namespace options of a standalone container.
 //!
-//! Owns: their names, help and grammar. Does not know: the host that runs the container.
-//! Invariant: a seccomp profile is sent as its content; the daemon may be on another host.
+//! A seccomp profile is sent as its content, since the daemon may be on another host.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,8 +1,8 @@
-//! The options of `shoal create` and `shoal run`, as the body of `POST /containers/create`.
+//! The options of `shoal create` and `shoal run`, converted to the body of `POST
+//! /containers/create`.
 //!
-//! Owns: the options, in groups. One that the API takes as it is typed is serialized under the
-//! API's name. Does not know: which values make sense together; the daemon says.
-//! Invariant: the body is the one that docker's command sends, without the fields left unset.
+//! The body equals the Docker CLI's, without unset fields. An option that the API takes verbatim is
+//! serialized directly under the API's name.
 
 mod health;
 mod host;
@@ -226,7 +226,7 @@ pub(crate) fn parse_pair(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// One object with the fields of all, but for those that are null.
+/// Merges the fields of several objects, dropping nulls.
 pub(crate) fn merged<const N: usize>(objects: [Json; N]) -> Json {
     let fields = objects.into_iter().flat_map(crate::output::row_of);
     Json::Object(fields.filter(|(_, value)| !value.is_null()).collect())

@@ -1,7 +1,5 @@
-//! Options for the networks, ports and name resolution of a standalone container.
-//!
-//! Owns: their names, help and grammar. Does not know: which networks exist.
-//! Invariant: `--ip`, `--network-alias` and their like belong to the first network.
+//! The network, port and DNS options of a standalone container. `--ip`, `--network-alias` and the
+//! like apply to the first network.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -138,7 +136,7 @@ impl Networking {
     pub(super) fn endpoints(&self) -> Result<Map<String, Json>, CliError> {
         let first = (self.mode().to_owned(), self.first_endpoint()?);
         let mut all = Map::new();
-        // `NetworkMode` says it all, and may be no network.
+        // `NetworkMode` is enough, and may not even name a network.
         if self.network.len() == 1 && first.1 == Endpoint::default() {
             return Ok(all);
         }

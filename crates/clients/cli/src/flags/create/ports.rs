@@ -1,7 +1,5 @@
-//! `--publish` and `--expose` of a standalone container.
-//!
-//! Owns: their grammar, which unlike a service's has host addresses and ranges to choose from.
-//! Does not know: which ports are free. Invariant: each port of the container is named alone.
+//! `--publish` and `--expose` for a standalone container. Unlike a service's, they allow host
+//! addresses and a range of host ports to choose from.
 
 use std::net::IpAddr;
 
@@ -15,7 +13,7 @@ pub(super) struct Bindings(pub(super) Vec<Binding>);
 
 #[derive(Clone, Debug)]
 pub(super) struct Binding {
-    /// Of the container: `80/tcp`.
+    /// The container's port, such as `80/tcp`.
     pub(super) port: String,
     pub(super) host_ip: String,
     /// A number, a range to choose from, or empty for any.

@@ -1,7 +1,5 @@
-//! Options for the limits and the restart policy of a standalone container.
-//!
-//! Owns: their names, help and grammar. Does not know: what the kernel can limit.
-//! Invariant: a limit that is not given is not sent, so that `update` leaves it as it is.
+//! The resource limit and restart options of a standalone container. Unset limits are not sent, so
+//! `update` leaves them alone.
 
 use std::collections::BTreeMap;
 

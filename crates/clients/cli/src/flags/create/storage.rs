@@ -1,8 +1,7 @@
-//! Options for the mounts, the writable layer and the log of a standalone container.
+//! The mount, writable layer and log options of a standalone container.
 //!
-//! Owns: their names and help. Does not know: which volumes and paths exist.
-//! Invariant: a source that begins with a dot is made absolute here; the daemon has another
-//! working directory.
+//! Sources that start with a dot are made absolute here, since the daemon has a different working
+//! directory.
 
 use std::path::{Component, PathBuf};
 

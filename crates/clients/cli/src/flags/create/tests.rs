@@ -1,7 +1,7 @@
-//! Bodies against those that docker's command sent for the same command lines.
+//! Compares request bodies with those that the Docker CLI sent for the same command lines, recorded
+//! in `tests/clients/docker-run`.
 //!
-//! Owns: reading the recording in `tests/clients/docker-run`. Does not know: any daemon.
-//! Invariant: each recorded line gives docker's body, or is refused by both, or is named here.
+//! Each line must give Docker's body, be rejected by both, or be listed as an exception.
 
 use clap::{Args as _, FromArgMatches};
 use proptest::prelude::*;

@@ -1,7 +1,5 @@
-//! What the options do that say how tasks are replaced, and what managers see to besides.
-//!
-//! Owns: the effect of each. Does not know: whether a value makes sense; the daemon says it.
-//! Invariant: an option that was not given changes nothing; one that is given empty is taken back.
+//! Applies the update and rollback options, and those that map to Shoal's labels. An empty value
+//! unsets an option.
 
 use types::{Labels, ServiceSpec, UpdateConfig, wishes};
 

@@ -1,8 +1,4 @@
-//! The spec of `service create`.
-//!
-//! Owns: what each of its options sets, and the random name.
-//! Does not know: the cluster; names that are taken are the daemon's to refuse.
-//! Invariant: a mode that this version does not run is refused here, by the name of the option.
+//! Builds the spec for `service create`, including a random name if none is given.
 
 use std::hash::{BuildHasher, RandomState};
 

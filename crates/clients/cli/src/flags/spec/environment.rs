@@ -1,8 +1,5 @@
-//! Environment variables: `NAME=VALUE`, `NAME` and files of them.
-//!
-//! Owns: reading environment files, and replacing variables by name.
-//! Does not know: specs.
-//! Invariant: no name stands twice in what comes out; the later one wins.
+//! Parses environment variables and environment files. If a name appears twice, the later value
+//! wins.
 
 use std::fs::File;
 use std::io::Read;

@@ -1,8 +1,5 @@
-//! From options to specs.
-//!
-//! Owns: what each option of `service create` and `service update` does to a spec.
-//! Does not know: the daemon; it checks the spec once more and alone knows the cluster.
-//! Invariant: an option that was not given changes nothing.
+//! Applies the options of `service create` and `service update` to a service spec. An option that
+//! is not given changes nothing.
 
 mod change;
 mod create;
@@ -58,7 +55,7 @@ fn apply_common(spec: &mut ServiceSpec, common: &Common) -> Result<(), CliError>
     Ok(())
 }
 
-/// As docker's: what is added is no longer dropped, and the other way round.
+/// As in Docker, adding a capability cancels dropping it, and vice versa.
 fn apply_capabilities(spec: &mut ServiceSpec, common: &Common) {
     let container = &mut spec.task.container;
     for name in common.cap_add.iter().map(|name| capability(name)) {

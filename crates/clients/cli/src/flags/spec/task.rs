@@ -1,7 +1,4 @@
-//! What the options of containers do to a spec.
-//!
-//! Owns: the effect of each. Does not know: the identities of secrets and configs.
-//! Invariant: an option that was not given changes nothing.
+//! Applies the container options to a service spec.
 
 use base::Nanos;
 use types::{FileReference, Healthcheck, LogDriver, Privileges, ServiceSpec};

@@ -1,8 +1,5 @@
-//! What `service update` changes in a spec.
-//!
-//! Owns: the effect of each option, the `-add` and `-rm` forms.
-//! Does not know: the daemon; the spec it starts from has been read before.
-//! Invariant: removals come first, so that `--x-rm A --x-add A` moves A to the end.
+//! Applies the options of `service update`. Removals come first, so `--x-rm A --x-add A` moves A to
+//! the end.
 
 use types::{DnsConfig, Labels, PortSpec, ServiceMode, ServiceSpec};
 
@@ -56,7 +53,7 @@ pub(crate) fn update(spec: &mut ServiceSpec, args: &Update) -> Result<(), CliErr
 }
 
 /// Removes and adds published ports. A port to remove is found by its target, protocol and mode, as
-/// docker does.
+/// Docker does.
 fn change_ports(spec: &mut ServiceSpec, args: &Update) {
     let key = |port: &PortSpec| (port.target, port.protocol, port.mode);
     let removed: Vec<_> = args.publish_rm.iter().flat_map(|one| &one.0).map(key).collect();
