@@ -18,10 +18,16 @@ impl SystemClock {
     }
 }
 
+/// Returns the wall time in milliseconds since the Unix epoch.
+#[must_use]
+pub fn now_ms() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Millis::from_duration(since).0
+}
+
 impl Clock for SystemClock {
     fn now(&self) -> Timestamp {
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Timestamp(Millis::from_duration(since).0)
+        Timestamp(now_ms())
     }
 
     fn monotonic(&self) -> Millis {

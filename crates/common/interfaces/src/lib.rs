@@ -4,6 +4,7 @@
 //! Nothing here opens a file or a socket. A loop that uses only these traits runs unchanged in the
 //! simulation.
 
+mod blocking;
 pub mod changes;
 pub mod clock;
 mod erased;
@@ -14,9 +15,11 @@ pub mod membership;
 pub mod network;
 pub mod peers;
 pub mod runtime;
+pub mod runtime_errors;
 pub mod store;
 pub mod volumes;
 
+pub use blocking::run_blocking;
 pub use changes::{Batch, ChangeLog, Cursor, EntryEvents};
 pub use clock::Clock;
 pub use erased::{AnyClock, AnyStore};

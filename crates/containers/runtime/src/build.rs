@@ -22,7 +22,7 @@ use shim::view::View;
 
 pub use self::step::{StepConfig, StepEnd, StepSource};
 use crate::create::make_layer;
-use crate::fail::{blocking, invalid, io_failed, refused};
+use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use crate::image::digest::digest_of;
 pub use crate::image::extract::{is_archive, unpack_archive};
 use crate::image::store::layers::places;

@@ -15,7 +15,7 @@ use shim::view::{Scope, View};
 use tokio::sync::mpsc;
 
 use crate::copy::{PIECES_MAX, feed};
-use crate::fail::{blocking, failed, invalid, refused};
+use interfaces::runtime_errors::{blocking, failed, invalid, refused};
 use crate::image::chunks::ChunkReader;
 use crate::image::digest::digest_of;
 use crate::image::manifest::architecture;
@@ -25,7 +25,8 @@ use crate::image::store::layers::{Loose, places};
 use crate::image::tree::write_own_layer;
 use crate::image::{DOCUMENT_BYTES_MAX, ImageConfig, StoredImage};
 use crate::sweep::{keep_layers, sweep_later};
-use crate::{ContainerRuntime, now_ms};
+use crate::{ContainerRuntime};
+use clock::now_ms;
 
 /// Description of an image that is to be made.
 #[derive(Clone, Debug, Default)]

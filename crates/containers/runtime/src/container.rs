@@ -30,7 +30,7 @@ use tokio::sync::{mpsc, watch};
 
 use crate::Inner;
 use crate::binary::ShimBinary;
-use crate::fail::{blocking, io_failed, refused};
+use interfaces::runtime_errors::{blocking, io_failed, refused};
 use crate::record::ContainerRecord;
 use crate::traces::{read_exit, read_start, shim_has_ended, try_lock};
 use crate::volume::LeaseState;
@@ -140,7 +140,7 @@ impl Container {
             announced: watch::Sender::new(phase),
             shared: Arc::new(Shared { name: Mutex::new(record.name.clone()), ..Shared::default() }),
             started_at: started_at.map(OnceLock::from).unwrap_or_default(),
-            known_since_ms: crate::now_ms(),
+            known_since_ms: clock::now_ms(),
             paused: AtomicBool::new(paused),
             control: Mutex::new(None),
             given: Mutex::new(Vec::new()),
@@ -465,7 +465,7 @@ impl Container {
                 Phase::Running { pid, started_at: Timestamp(at_ms) }
             }
             Report::Failed { kind, code, message } => {
-                let exit = Exit { code, oom: false, at: Timestamp(crate::now_ms()) };
+                let exit = Exit { code, oom: false, at: Timestamp(clock::now_ms()) };
                 Phase::Failed { error: self.start_error(kind, code, message), exit }
             }
             Report::Exited { code, oom, at_ms } => {

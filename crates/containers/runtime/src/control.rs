@@ -12,7 +12,7 @@ use shim::files;
 use shim::oci::{Config, NamespaceKind, Pids};
 
 use crate::container::Container;
-use crate::fail::{blocking, failed, io_failed};
+use interfaces::runtime_errors::{blocking, failed, io_failed};
 use crate::record::ContainerRecord;
 use crate::{ContainerRuntime, Inner, Limits, hostfiles};
 

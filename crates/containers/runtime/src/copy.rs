@@ -22,7 +22,7 @@ use tokio::sync::mpsc;
 
 use crate::ContainerRuntime;
 use crate::container::Container;
-use crate::fail::{blocking, invalid, refused};
+use interfaces::runtime_errors::{blocking, invalid, refused};
 use crate::image::chunks::ChunkReader;
 use crate::image::extract::extract;
 use crate::image::tree::{TreePart, write_seen};

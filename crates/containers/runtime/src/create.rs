@@ -23,7 +23,7 @@ use types::{ContainerSpec, VolumeOptions};
 
 use crate::cdi::Devices;
 use crate::facts::DisplayFacts;
-use crate::fail::{invalid, io_failed, refused};
+use interfaces::runtime_errors::{invalid, io_failed, refused};
 use crate::image::{ImageConfig, StoredImage};
 use crate::record::{ContainerRecord, Owner, RECORD};
 use crate::spec::{
@@ -31,7 +31,8 @@ use crate::spec::{
     resolve_program,
 };
 use crate::volume::Volume;
-use crate::{Inner, hostfiles, kernel, now_ms, seccomp};
+use crate::{Inner, hostfiles, kernel, seccomp};
+use clock::now_ms;
 
 /// Makes the container unless it is there. Blocks.
 pub(crate) fn create(inner: &Arc<Inner>, config: &ContainerConfig) -> Result<(), RuntimeError> {

@@ -21,11 +21,12 @@ use shim::view::{Access, Scope};
 use crate::container::{Container, Phase};
 use crate::copy::find_user;
 use crate::create::random_name;
-use crate::fail::{blocking, invalid, io_failed, refused};
+use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use crate::record::{ContainerRecord, Owner};
 use crate::spec::merge_environment;
 use crate::streams::{self, Reader, Writer};
-use crate::{ContainerRuntime, Inner, capability, now_ms};
+use crate::{ContainerRuntime, Inner, capability};
+use clock::now_ms;
 
 /// Program that is to be run in a running container, and its settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -18,7 +18,7 @@ use types::last_copy::Permit;
 use crate::cdi::Devices;
 use crate::container::Container;
 use crate::create::random_name;
-use crate::fail::{blocking, invalid, io_failed, refused};
+use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use crate::image::lookup;
 use crate::image::reference::parse_name;
 use crate::sweep::sweep_later;
@@ -188,7 +188,7 @@ impl ContainerRuntime {
     /// Names of devices that drivers describe on this node.
     pub async fn devices(&self) -> Vec<String> {
         let dirs = self.inner.options.cdi_dirs.clone();
-        tokio::task::spawn_blocking(move || Devices::read(&dirs).names()).await.unwrap_or_default()
+        interfaces::run_blocking(move || Devices::read(&dirs).names()).await.unwrap_or_default()
     }
 
     /// Every volume of this node.
@@ -241,7 +241,7 @@ impl ContainerRuntime {
     /// Bytes of its files.
     pub async fn volume_size(&self, name: &str) -> u64 {
         let path = self.inner.volumes.path(name);
-        tokio::task::spawn_blocking(move || safefs::size(&path)).await.unwrap_or_default()
+        interfaces::run_blocking(move || safefs::size(&path)).await.unwrap_or_default()
     }
 
     /// Sends a signal to the container's program, which goes on if it was paused. One that does

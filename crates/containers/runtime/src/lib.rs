@@ -22,7 +22,6 @@ mod dockers_view;
 mod events;
 mod exec;
 mod facts;
-mod fail;
 mod features;
 #[doc(hidden)]
 pub mod fuzzing;
@@ -54,7 +53,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use interfaces::runtime::{
     BoxStream, ContainerConfig, ContainerObservation, ContainerState, HealthCounts, ImageRecord,
@@ -89,7 +88,7 @@ use crate::container::{Container, Phase};
 use crate::dockers_view::DockersView;
 use crate::events::Events;
 use crate::exec::Execs;
-use crate::fail::{blocking, io_failed};
+use interfaces::runtime_errors::{blocking, io_failed};
 use crate::image::StoredImage;
 use crate::image::pull::Ways;
 use crate::image::store::ImageStore;
@@ -368,7 +367,7 @@ impl Inner {
         id: &str,
     ) -> Result<(Arc<Container>, OwnedMutexGuard<()>), RuntimeError> {
         let lock = Arc::clone(&self.existing(id)?.shared.layer).lock_owned();
-        let busy = |_| fail::refused("wait for the container's files", "they are being copied");
+        let busy = |_| interfaces::runtime_errors::refused("wait for the container's files", "they are being copied");
         let lock = tokio::time::timeout(COPY_LIMIT, lock).await.map_err(busy)?;
         Ok((self.existing(id)?, lock))
     }
@@ -562,7 +561,7 @@ impl Runtime for ContainerRuntime {
 fn check_instance_id(id: &str) -> Result<(), RuntimeError> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     if id.is_empty() || id.len() > 32 || !id.bytes().all(allowed) {
-        return Err(fail::invalid(
+        return Err(interfaces::runtime_errors::invalid(
             "instance_id",
             format!("{id:?} must be 1 to 32 letters, digits and hyphens"),
         ));
@@ -570,10 +569,6 @@ fn check_instance_id(id: &str) -> Result<(), RuntimeError> {
     Ok(())
 }
 
-fn now_ms() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
 
 const CONTAINERS_DIR: &str = "containers";
 /// For the shims that are starting a container just now.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::container::{Container, Phase};
-use crate::fail::blocking;
+use interfaces::runtime_errors::blocking;
 
 /// Between two looks, at first and at last.
 const PERIOD_FLOOR: Duration = Duration::from_millis(2);

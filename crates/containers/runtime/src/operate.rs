@@ -20,7 +20,7 @@ use crate::Inner;
 use crate::binary::ShimBinary;
 use crate::container::{Container, Phase};
 use crate::events::ContainerEvent;
-use crate::fail::{blocking, io_failed, refused};
+use interfaces::runtime_errors::{blocking, io_failed, refused};
 use crate::image::room::Room;
 use crate::image::store::layers::SweepGuard;
 use crate::image::{archive, pull};

@@ -9,8 +9,9 @@ use std::path::Path;
 use base::Timestamp;
 use interfaces::runtime::RuntimeError;
 
-use crate::fail::{blocking, invalid};
-use crate::{ContainerRuntime, now_ms};
+use interfaces::runtime_errors::{blocking, invalid};
+use crate::{ContainerRuntime};
+use clock::now_ms;
 
 /// Titles, and a row a process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use shim::files;
 use types::LogDriver;
 
 use crate::facts::DisplayFacts;
-use crate::fail::{failed, io_failed, refused};
+use interfaces::runtime_errors::{failed, io_failed, refused};
 
 /// Record that the daemon must keep of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,7 +16,7 @@ use interfaces::runtime::{ContainerConfig, RuntimeError};
 use types::{Labels, VolumeOptions};
 
 use crate::container::Phase;
-use crate::fail::{blocking, invalid, io_failed, refused};
+use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use crate::image::{ExecutionConfig, ImageConfig};
 use crate::record::{SETTINGS, Standalone};
 use crate::spec::{Program, Sources, resolve_program};

@@ -14,7 +14,7 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
 
 use crate::container::{Container, Phase};
-use crate::fail::io_failed;
+use interfaces::runtime_errors::io_failed;
 
 /// Event that a reader of a program's streams receives.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -16,7 +16,7 @@ use shim::cgroup::Cgroups;
 use shim::files::{self, ExitRecord, StartRecord, StateRecord};
 
 use crate::container::Phase;
-use crate::fail::refused;
+use interfaces::runtime_errors::refused;
 use crate::record::ContainerRecord;
 
 /// Finds out where a container of an earlier daemon is. Blocks. Whoever gets `Starting` or

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 
 use crate::ContainerRuntime;
 use crate::copy::feed;
-use crate::fail::{blocking, failed, invalid, refused};
+use interfaces::runtime_errors::{blocking, failed, invalid, refused};
 use crate::image::chunks::ChunkReader;
 use crate::image::digest::digest_of;
 use crate::image::proof::ManifestChain;

@@ -12,7 +12,7 @@ use interfaces::runtime::RuntimeError;
 
 use crate::ContainerRuntime;
 use crate::container::Phase;
-use crate::fail::blocking;
+use interfaces::runtime_errors::blocking;
 
 /// Counters since the container began, and what it has now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

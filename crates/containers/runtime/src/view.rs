@@ -16,7 +16,7 @@ use shim::view::{Access, Scope, View};
 
 use crate::container::{Container, Phase};
 use crate::copy::checked;
-use crate::fail::{blocking, io_failed, refused};
+use interfaces::runtime_errors::{blocking, io_failed, refused};
 use crate::image::diff;
 use crate::image::init::Lower;
 use crate::image::tree::{TreePart, write_seen};

@@ -219,7 +219,7 @@ async fn next_part(
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T, Status> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = interfaces::run_blocking(work).await;
     match done.map_err(|_| Status::internal("snapshot could not be written"))? {
         Ok(value) => Ok(value),
         Err(error) if is_full(&error) => {

@@ -200,7 +200,7 @@ impl<'a> Build<'a> {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(Failure::new)?
+    interfaces::run_blocking(work).await.map_err(Failure::new)?
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -401,7 +401,7 @@ async fn blocking<T: Send + 'static>(
     step: &'static str,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, RuntimeError> {
-    match tokio::task::spawn_blocking(work).await {
+    match interfaces::run_blocking(work).await {
         Ok(result) => result.map_err(|error| failed(step, &chain(&error))),
         Err(error) => Err(failed(step, &error)),
     }

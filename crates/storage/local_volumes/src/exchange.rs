@@ -14,7 +14,8 @@ use types::VolumePolicy;
 
 use super::{CONTENT, DirectoryIdentity, FORMAT, RECORD, Volume, VolumeMark};
 use crate::events::RuntimeEvent;
-use crate::{ContainerRuntime, now_ms};
+use crate::{ContainerRuntime};
+use clock::now_ms;
 
 impl Volume {
     /// Without the labels that would have it copied or backed up.

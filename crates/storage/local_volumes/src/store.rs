@@ -31,8 +31,8 @@ use self::identity::DirectoryIdentity;
 pub(crate) use self::lease::LeaseState;
 pub use self::writers::VolumeWriters;
 use crate::events::{Events, RuntimeEvent};
-use crate::fail::{invalid, io_failed, refused};
-use crate::now_ms;
+use interfaces::runtime_errors::{invalid, io_failed, refused};
+use clock::now_ms;
 use crate::tracker::Tracker;
 
 /// One volume, as it was made.

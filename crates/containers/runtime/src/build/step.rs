@@ -19,7 +19,7 @@ use types::VolumeOptions;
 use super::{Scratch, Snapshot};
 use crate::container::{Container, Phase};
 use crate::create::{build, make_dir, make_layer, with_hostname};
-use crate::fail::{blocking, io_failed, refused};
+use interfaces::runtime_errors::{blocking, io_failed, refused};
 use crate::image::init::{Lower, PathKind};
 use crate::record::ContainerRecord;
 use crate::spec::{MountPlan, Sources, inside, resolve_program};

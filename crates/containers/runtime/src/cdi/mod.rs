@@ -17,7 +17,7 @@ use shim::oci::{Config, Hook, Mount};
 use types::{DeviceMapping, DeviceRequest, limits};
 
 use self::file::{CdiFile, Edits, Node};
-use crate::fail::{invalid, refused};
+use interfaces::runtime_errors::{invalid, refused};
 use crate::spec::find_devices;
 
 /// All devices of this node that have a name, and what is wrong with files that gave none.

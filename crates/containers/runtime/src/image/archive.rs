@@ -21,7 +21,7 @@ use super::store::ImageStore;
 use super::store::layers::{LayerPosition, StoredLayer, places};
 use super::tape::{Kind, Source, Tape};
 use super::{DOCUMENT_BYTES_MAX, ImageConfig, StoredImage};
-use crate::fail::{failed, invalid, io_failed, refused};
+use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
 
 /// Tells how far a load is.
 pub(crate) type Progress<'a> = dyn FnMut(ImageProgress) + 'a;

@@ -14,7 +14,7 @@ use reqwest::{Url, header};
 use super::reach::{Line, Way};
 use super::redirect::{self, Follow};
 use crate::ContainerRuntime;
-use crate::fail::{failed, invalid, refused};
+use interfaces::runtime_errors::{failed, invalid, refused};
 
 /// A client for a server, with this node's authorities and proxies. It follows no redirection, and
 /// each request needs a limit of time.

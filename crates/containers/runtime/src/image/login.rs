@@ -16,7 +16,7 @@ use serde::Deserialize;
 use super::reach::{Line, Way, is_wrong_way, read};
 use super::redirect::{self, Follow, SendError};
 use super::retry::{AskError, retry_after};
-use crate::fail::refused;
+use interfaces::runtime_errors::refused;
 
 /// The registry as it is spoken to.
 #[derive(Clone, Copy)]

@@ -15,7 +15,7 @@ use super::reach::ways;
 use super::reference::parse_name;
 use super::session::Session;
 use crate::facts::RemoteImage;
-use crate::fail::refused;
+use interfaces::runtime_errors::refused;
 
 /// Returns the registry's descriptor of an image, without pulling the image.
 pub(crate) async fn look_up(

@@ -45,7 +45,7 @@ use base::Timestamp;
 use interfaces::runtime::{ImageRecord, RuntimeError};
 use serde::{Deserialize, Serialize};
 
-use crate::fail::invalid;
+use interfaces::runtime_errors::invalid;
 
 /// An image as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -24,7 +24,7 @@ use super::store::ImageStore;
 use super::store::archives::RemoteBlob;
 use super::store::layers::{LayerPosition, SweepGuard, places};
 use super::{ImageConfig, StoredImage};
-use crate::fail::{blocking, refused};
+use interfaces::runtime_errors::{blocking, refused};
 
 type Sender = mpsc::Sender<Result<PullItem, RuntimeError>>;
 

@@ -25,7 +25,7 @@ use super::store::archives::RemoteBlob;
 use super::store::{ImageStore, familiar};
 use super::{ImageConfig, StoredImage};
 use crate::ContainerRuntime;
-use crate::fail::{blocking, failed, invalid, io_failed};
+use interfaces::runtime_errors::{blocking, failed, invalid, io_failed};
 use crate::operate::receiver_stream;
 use crate::sweep::keep_layers;
 

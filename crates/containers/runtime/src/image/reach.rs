@@ -17,7 +17,7 @@ use reqwest::{Client, NoProxy, Proxy, RequestBuilder, Response, StatusCode, Url}
 use super::login::ClientAuth;
 use super::redirect::{self, Follow, SendError};
 use super::trust::Trust;
-use crate::fail::refused;
+use interfaces::runtime_errors::refused;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {

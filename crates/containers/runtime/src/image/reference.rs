@@ -7,7 +7,7 @@
 use interfaces::runtime::RuntimeError;
 use types::ImageName;
 
-use crate::fail::invalid;
+use interfaces::runtime_errors::invalid;
 
 /// Possible meaning of an image reference that a user has written: a name, or an ID that may be a
 /// name too.

@@ -143,7 +143,7 @@ pub(super) fn pause(failures: u32, after: Option<Duration>) -> Duration {
 /// Doubles, up to ten seconds, with up to a quarter on top so that nodes do not move in step.
 fn backoff(failures: u32) -> Duration {
     let base = BACKOFF_MIN.saturating_mul(1 << failures.saturating_sub(1).min(6)).min(BACKOFF_MAX);
-    let noise = crate::now_ms().wrapping_mul(0x9E37_79B9) % 1_000;
+    let noise = clock::now_ms().wrapping_mul(0x9E37_79B9) % 1_000;
     base + base.mul_f64(noise as f64 / 4_000.0)
 }
 

@@ -12,7 +12,7 @@ use super::lookup::{api_host, login_failed};
 use super::reach::{read, ways};
 use super::redirect;
 use crate::ContainerRuntime;
-use crate::fail::{failed, invalid, refused};
+use interfaces::runtime_errors::{failed, invalid, refused};
 
 /// One repository that was found, with the names of docker's API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -30,7 +30,7 @@ use super::manifest::Descriptor;
 use super::reach::{STALL_LIMIT, Way, read, ways};
 use super::retry::{AskError, pause};
 use super::{DOCUMENT_BYTES_MAX, is_digest};
-use crate::fail::{invalid, refused};
+use interfaces::runtime_errors::{invalid, refused};
 
 pub(super) struct Session {
     /// `index.docker.io`, `host:port`.

@@ -12,7 +12,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::store::ImageStore;
 use super::store::layers::{LayerPosition, Loose, StoredLayer};
-use crate::fail::blocking;
+use interfaces::runtime_errors::blocking;
 
 /// A layer that was downloaded, or need not be.
 #[derive(Debug)]

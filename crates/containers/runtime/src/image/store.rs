@@ -24,7 +24,7 @@ use types::ImageName;
 
 use super::StoredImage;
 use super::reference::{ReferenceMeaning, parse_wanted};
-use crate::fail::{failed, invalid, io_failed, refused};
+use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
 
 /// All images and layers of one data directory.
 #[derive(Debug)]
@@ -257,7 +257,7 @@ impl ImageStore {
     /// Moves a directory into the trash, or deletes it when that fails.
     pub(crate) fn discard(&self, path: &Path) {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let name = format!("{}-{}-{number}", std::process::id(), crate::now_ms());
+        let name = format!("{}-{}-{number}", std::process::id(), clock::now_ms());
         if fs::rename(path, self.data_dir.join(TRASH_DIR).join(name)).is_err() {
             remove_any(path);
         }
@@ -266,7 +266,7 @@ impl ImageStore {
     /// A new directory that nobody else uses, swept away at the next start.
     pub(crate) fn ingest_path(&self) -> Result<PathBuf, RuntimeError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let path = self.data_dir.join(INGEST_DIR).join(format!("{}-{number}", crate::now_ms()));
+        let path = self.data_dir.join(INGEST_DIR).join(format!("{}-{number}", clock::now_ms()));
         make_dir(&path).map_err(io_failed("make room for a layer", &path))?;
         Ok(path)
     }

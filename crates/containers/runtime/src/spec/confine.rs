@@ -15,7 +15,7 @@ use types::{ContainerSpec, DeviceMapping, Privileges};
 
 use super::{MountPlan, SpecContext, limits};
 use crate::apparmor;
-use crate::fail::{invalid, refused};
+use interfaces::runtime_errors::{invalid, refused};
 
 /// Privilege settings that a service has for its containers.
 pub(crate) struct Confinement {

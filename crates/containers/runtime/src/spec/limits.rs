@@ -12,7 +12,7 @@ use shim::oci::{BlockIo, Cpu, DeviceRate, DeviceWeight, Memory, Pids, Resources,
 use types::Ulimit;
 
 use crate::HostFeatures;
-use crate::fail::refused;
+use interfaces::runtime_errors::refused;
 
 /// Limits of a standalone container, with docker's names and units. Zero is not set.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -23,7 +23,7 @@ pub(crate) use self::dockers::VIEW;
 pub use self::limits::Limits;
 pub(crate) use self::mounts::{MountPlan, Sources, all as all_mounts, inside};
 use crate::capability;
-use crate::fail::invalid;
+use interfaces::runtime_errors::invalid;
 use crate::image::{ExecutionConfig, ImageConfig};
 
 /// Program that the container will run and its settings, with the image's defaults filled in.

@@ -13,7 +13,7 @@ use shim::oci::Mount as OciMount;
 use types::{BindOptions, FileReference, Mount, MountKind, TmpfsOptions, VolumeOptions};
 
 use super::dockers::stand_in;
-use crate::fail::{invalid, io_failed, refused};
+use interfaces::runtime_errors::{invalid, io_failed, refused};
 use crate::{hostfiles, kernel};
 
 /// Where volumes and images of this node are.

@@ -19,7 +19,7 @@ use types::container_id_of;
 use super::{HeldSources, INIT_LAYER, StandaloneConfig, program};
 use crate::container::Container;
 use crate::create::{build, make_dir};
-use crate::fail::{io_failed, refused};
+use interfaces::runtime_errors::{io_failed, refused};
 use crate::operate::SHIM_END_LIMIT;
 use crate::record::{ContainerRecord, Owner, Standalone};
 use crate::spec::{MountPlan, Sources};

@@ -19,7 +19,7 @@ use types::{MountKind, container_id_of};
 use super::{HeldSources, INIT_LAYER, StandaloneConfig, program};
 use crate::Inner;
 use crate::create::{check_id, make_layer, new_record};
-use crate::fail::{failed, invalid, io_failed, refused};
+use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
 use crate::image::init::{Lower, PathKind};
 use crate::image::{ImageConfig, StoredImage};
 use crate::record::{ContainerRecord, Owner, RECORD, SETTINGS, STANDALONE_FORMAT, Standalone};

@@ -48,7 +48,7 @@ impl Trace {
         remove_stopped(&root.join("instances"));
         static SERIAL: AtomicU64 = AtomicU64::new(0);
         let serial = SERIAL.fetch_add(1, Ordering::Relaxed);
-        let dir = root.join(format!("instances/{PREFIX}{owner}-{}-{serial}", crate::now_ms()));
+        let dir = root.join(format!("instances/{PREFIX}{owner}-{}-{serial}", clock::now_ms()));
         fs::create_dir(&dir)?;
         let (pipes, layouts) = (Vec::new(), Vec::new());
         let mut trace = Self { _mount: mount, dir, switch: None, pipes, layouts, commit, data };

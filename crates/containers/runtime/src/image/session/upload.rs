@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use super::Session;
 use super::auth::Purpose;
-use crate::fail::refused;
+use interfaces::runtime_errors::refused;
 use crate::image::reach::{Line, STALL_LIMIT, Way};
 use crate::image::redirect::{SendError, location};
 use crate::image::retry::AskError;
@@ -48,7 +48,7 @@ impl Content {
                 file.read_exact_at(&mut piece, at)?;
                 Ok((length > 0).then_some((piece, at + length)))
             };
-            async move { tokio::task::spawn_blocking(read).await? }
+            async move { interfaces::run_blocking(read).await? }
         }))
     }
 }

@@ -16,7 +16,7 @@ use interfaces::runtime::RuntimeError;
 use tokio::sync::OwnedMutexGuard;
 
 use super::{FILES_DIR, ImageStore, make_dir_mode, remove_any};
-use crate::fail::{io_failed, refused};
+use interfaces::runtime_errors::{io_failed, refused};
 use crate::image::digest::{Measure, digest_of};
 use crate::image::room::free_bytes;
 use crate::image::settle::settle;
