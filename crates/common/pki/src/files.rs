@@ -171,29 +171,7 @@ pub fn private_dir(path: &Path) -> Result<(), FilesError> {
 /// # Errors
 /// When any step fails; `path` is then as it was, or already new.
 pub fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> Result<(), FilesError> {
-    let fail = |source| FilesError::write(path, source);
-    let name = path.file_name().ok_or_else(|| fail(io::ErrorKind::InvalidInput.into()))?;
-    let dir = match path.parent() {
-        Some(dir) if !dir.as_os_str().is_empty() => dir,
-        _ => Path::new("."),
-    };
-    let mut temporary = std::ffi::OsString::from(".");
-    temporary.push(name);
-    temporary.push(".tmp");
-    let temporary = dir.join(temporary);
-    let write = || -> io::Result<()> {
-        match std::fs::remove_file(&temporary) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let mut file =
-            OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&temporary, path)?;
-        File::open(dir)?.sync_all()
-    };
-    write().map_err(fail)
+    safefs::write_atomic_with_mode(path, bytes, mode).map_err(|source| FilesError::write(path, source))
 }
 
 /// The text of a small file; `None` when there is none.

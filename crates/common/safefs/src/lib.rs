@@ -9,9 +9,15 @@
 //!   functions change the inode behind it.
 //! - [`Walk`] visits a tree of any depth. [`remove`] and [`size`] are built on it.
 //!
+//! The crate also has the file helpers that the daemon and the shim share: [`write_atomic`] and
+//! JSON records, [`mount`] options, and [`passwd`] lookups.
+//!
 //! All calls block. None starts a thread, so the shim can use them.
 
+mod atomic;
 mod entry;
+pub mod mount;
+pub mod passwd;
 mod remove;
 mod root;
 mod walk;
@@ -20,6 +26,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+pub use crate::atomic::{read_record, write_atomic, write_atomic_with_mode, write_record, write_volatile, write_volatile_record};
 pub use crate::entry::{
     attribute, attribute_names, create_dir, create_file, create_node, create_symlink, fd_path,
     find, is_dir, kind, names, open, open_regular, set_attribute, set_mode, set_owner, set_times,

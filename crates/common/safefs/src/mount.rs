@@ -1,25 +1,26 @@
-//! The options of a mount.
+//! Parses mount options as mount(8) and the OCI configuration write them.
 //!
-//! Owns: the words of the OCI configuration, which are those of mount(8).
-//! Does not know: what is mounted.
-//! Invariant: a word that is not here goes to the file system, which knows it or refuses it.
+//! An option that is not a generic flag is passed to the file system, which accepts or rejects it.
+
+use std::io;
+use std::path::Path;
 
 use nix::mount::MsFlags;
 
 /// Mount flags and data, parsed from a list of options.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Options {
-    pub(super) flags: MsFlags,
+pub struct MountOptions {
+    pub flags: MsFlags,
     /// In their order.
-    pub(super) propagation: Vec<MsFlags>,
+    pub propagation: Vec<MsFlags>,
     /// Read-only with all that is mounted below; kernels have it since 5.12.
-    pub(super) readonly_below: bool,
+    pub readonly_below: bool,
     /// For the file system itself.
-    pub(super) data: String,
+    pub data: String,
 }
 
-impl Options {
-    pub(super) fn parse(words: &[String]) -> Self {
+impl MountOptions {
+    pub fn parse(words: &[String]) -> Self {
         let mut all = Self {
             flags: MsFlags::empty(),
             propagation: Vec::new(),
@@ -44,14 +45,28 @@ impl Options {
         all
     }
 
-    pub(super) fn is_bind(&self) -> bool {
+    pub fn is_bind(&self) -> bool {
         self.flags.contains(MsFlags::MS_BIND)
     }
 
     /// Flags that a bind mount takes only when it is mounted once more.
-    pub(super) fn of_itself(&self) -> MsFlags {
+    pub fn of_itself(&self) -> MsFlags {
         self.flags - MsFlags::MS_BIND - MsFlags::MS_REC - MsFlags::MS_REMOUNT
     }
+}
+
+/// Mounts a file system among the mounts of this process, with the options of mount(8).
+pub fn mount_at(
+    target: &Path,
+    kind: &str,
+    device: &str,
+    words: &[String],
+) -> io::Result<()> {
+    let options = MountOptions::parse(words);
+    let given = |text: &str| (!text.is_empty() && text != "none").then(|| text.to_owned());
+    let (kind, data) = (given(kind), given(&options.data));
+    nix::mount::mount(Some(device), target, kind.as_deref(), options.flags, data.as_deref())?;
+    Ok(())
 }
 
 /// The flags of `shared`, `rslave` and the like.
@@ -110,7 +125,7 @@ mod tests {
     #[test]
     fn words_become_flags_or_the_file_systems_data() {
         let parse =
-            |text: &str| Options::parse(&text.split(',').map(str::to_owned).collect::<Vec<_>>());
+            |text: &str| MountOptions::parse(&text.split(',').map(str::to_owned).collect::<Vec<_>>());
         let tmpfs = parse("nosuid,strictatime,mode=755,size=64k,defaults");
         assert_eq!(tmpfs.flags, MsFlags::MS_NOSUID | MsFlags::MS_STRICTATIME);
         assert_eq!((tmpfs.data.as_str(), tmpfs.is_bind()), ("mode=755,size=64k", false));

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use interfaces::runtime::{BoxStream, RegistryAuth, RuntimeError};
 use serde::{Deserialize, Serialize};
 use shim::launch::{Launch, More};
-use shim::rootfs::Root;
+use safefs::Root;
 use shim::view::View;
 
 pub use self::step::{StepConfig, StepEnd, StepSource};

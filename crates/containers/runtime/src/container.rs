@@ -505,7 +505,7 @@ impl Container {
         let this = Arc::clone(self);
         let killed = blocking("kill a lost container", move || {
             if let Ok(Some(state)) =
-                files::read_record::<StateRecord>(&this.run_dir.join(files::STATE))
+                safefs::read_record::<StateRecord>(&this.run_dir.join(files::STATE))
                 && state.shim.is_alive()
             {
                 let pid = nix::unistd::Pid::from_raw(state.shim.pid as i32);
@@ -524,7 +524,7 @@ impl Container {
         if shim_has_ended(&self.run_dir, limit) {
             return Ok(());
         }
-        let state = files::read_record::<StateRecord>(&self.run_dir.join(files::STATE));
+        let state = safefs::read_record::<StateRecord>(&self.run_dir.join(files::STATE));
         if let Ok(Some(state)) = state
             && state.shim.is_alive()
         {

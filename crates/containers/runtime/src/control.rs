@@ -65,7 +65,7 @@ impl ContainerRuntime {
         let (step, lines) = ("write the container's hosts", lines.to_vec());
         self.in_turn(step, id, move |_, container| {
             let (dir, failed) = (&container.dir, io_failed(step, &container.dir));
-            let spec = files::read_record::<Config>(&dir.join(files::SPEC));
+            let spec = safefs::read_record::<Config>(&dir.join(files::SPEC));
             let spec = spec.map_err(&failed)?.unwrap_or_default();
             let network = spec.linux.namespace(NamespaceKind::Network);
             let netns = network.and_then(|network| network.path.clone()).unwrap_or_default();

@@ -16,7 +16,8 @@ use nix::sys::stat::fstat;
 use nix::sys::statvfs::{FsFlags, fstatvfs};
 use shim::files;
 use shim::launch::Launch;
-use shim::rootfs::{Root, resolve_user};
+use safefs::Root;
+use safefs::passwd::resolve_user;
 use shim::view::{Access, Scope, View};
 use tokio::sync::mpsc;
 
@@ -190,7 +191,7 @@ fn check_writable(root: &Root, target: &Root) -> Result<(), RuntimeError> {
 }
 
 fn user(container: &Container, root: &Root) -> io::Result<Option<(u32, u32)>> {
-    let launch = files::read_record::<Launch>(&container.dir.join(files::LAUNCH))?;
+    let launch = safefs::read_record::<Launch>(&container.dir.join(files::LAUNCH))?;
     let Some(launch) = launch.filter(|launch| !launch.user.is_empty()) else { return Ok(None) };
     find_user(root, &launch.user).map(Some)
 }

@@ -299,7 +299,7 @@ fn keep_filter(inner: &Inner, program: &[seccomp::Instruction]) -> Result<PathBu
     let digest = crate::image::digest::digest_of(&bytes);
     let name = format!("{}.bpf", &digest["sha256:".len()..][..32]);
     let path = inner.options.run_dir.join(crate::FILTERS_DIR).join(name);
-    files::write_atomic(&path, &bytes).map_err(io_failed("write the system call filter", &path))?;
+    safefs::write_atomic(&path, &bytes).map_err(io_failed("write the system call filter", &path))?;
     Ok(path)
 }
 

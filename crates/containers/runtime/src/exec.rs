@@ -265,7 +265,7 @@ fn launch(
     attached: bool,
 ) -> Result<Launch, RuntimeError> {
     let pid = joinable(container)?;
-    let state = files::read_record::<StateRecord>(&container.run_dir.join(files::STATE));
+    let state = safefs::read_record::<StateRecord>(&container.run_dir.join(files::STATE));
     let first = match state {
         Ok(Some(state)) if state.container.pid == pid => state.container,
         _ => ProcessIdentity::observe(pid)

@@ -64,7 +64,7 @@ pub fn image_wanted(text: &str) {
 
 /// Bytes as an archive that is copied into the tree at `root`.
 pub fn copied_in(bytes: &[u8], root: &Path) {
-    let root = shim::rootfs::Root::open(root).expect("the folder is there");
+    let root = safefs::Root::open(root).expect("the folder is there");
     drop(extract(std::io::Cursor::new(bytes.to_vec()), &root, Path::new(""), None));
 }
 

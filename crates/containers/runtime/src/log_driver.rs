@@ -66,7 +66,7 @@ pub(crate) fn begin(container: &Arc<Container>) {
         let _alone = shared.forwarding.lock().await;
         let mut forwarder = LogForwarder {
             form: Form::new(&driver, &container.record, &environment(&container), &address),
-            sent: files::read_record(&container.dir.join(SENT)).ok().flatten().unwrap_or_default(),
+            sent: safefs::read_record(&container.dir.join(SENT)).ok().flatten().unwrap_or_default(),
             noted: Instant::now(),
             container,
             driver,
@@ -199,7 +199,7 @@ impl LogForwarder {
     /// A removed container has no place for it any more.
     fn note(&mut self) {
         self.noted = Instant::now();
-        let _ = files::write_record(&self.container.dir.join(SENT), &self.sent);
+        let _ = safefs::write_record(&self.container.dir.join(SENT), &self.sent);
     }
 
     fn complain(&self, error: &io::Error) {

@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 
 use interfaces::runtime::RuntimeError;
 use serde::{Deserialize, Serialize};
-use shim::files;
 use types::LogDriver;
 
 use crate::facts::DisplayFacts;
@@ -107,7 +106,7 @@ impl ContainerRecord {
 
     /// Replaces a file of the container atomically, synced if the container outlives a reboot.
     pub(crate) fn save_file(&self, path: &Path, bytes: &[u8]) -> Result<(), RuntimeError> {
-        let write = if self.is_durable() { files::write_atomic } else { files::write_volatile };
+        let write = if self.is_durable() { safefs::write_atomic } else { safefs::write_volatile };
         write(path, bytes).map_err(io_failed("write the container's files", path))
     }
 

@@ -48,7 +48,7 @@ pub(crate) fn observe_phase(
         // Between the two looks the shim may have ended properly.
         return read_exit(record, dir, run_dir).unwrap_or(Phase::Lost);
     }
-    match files::read_record::<StateRecord>(&run_dir.join(files::STATE)) {
+    match safefs::read_record::<StateRecord>(&run_dir.join(files::STATE)) {
         Ok(Some(state)) => {
             Phase::Running { pid: state.container.pid, started_at: Timestamp(state.started_at_ms) }
         }
@@ -59,7 +59,7 @@ pub(crate) fn observe_phase(
 /// The end of the record's run, if its shim has written it down.
 pub(crate) fn read_exit(record: &ContainerRecord, dir: &Path, run_dir: &Path) -> Option<Phase> {
     let read = |dir: &Path| {
-        files::read_record::<ExitRecord>(&dir.join(files::EXIT)).unwrap_or_else(|error| {
+        safefs::read_record::<ExitRecord>(&dir.join(files::EXIT)).unwrap_or_else(|error| {
             tracing::warn!(task.id = %record.id, %error, "unreadable exit record");
             None
         })
@@ -73,7 +73,7 @@ pub(crate) fn read_exit(record: &ContainerRecord, dir: &Path, run_dir: &Path) ->
 
 /// The start of a standalone container's run, if its shim has written it down.
 pub(crate) fn read_start(record: &ContainerRecord, dir: &Path) -> Option<Timestamp> {
-    let start = files::read_record::<StartRecord>(&dir.join(files::STARTED)).ok()??;
+    let start = safefs::read_record::<StartRecord>(&dir.join(files::STARTED)).ok()??;
     (start.run == record.run()).then_some(Timestamp(start.at_ms))
 }
 

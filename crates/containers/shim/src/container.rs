@@ -19,7 +19,9 @@ use crate::oci::{self, Capabilities, Config};
 use crate::open_files;
 use crate::process::ProcessIdentity;
 use crate::proto::FailureKind;
-use crate::rootfs::{Root, User, mount_overlay, resolve_user};
+use safefs::Root;
+use safefs::passwd::{User, resolve_user};
+use crate::rootfs::mount_overlay;
 use crate::space::{self, Access};
 use crate::sys::{self, check};
 use crate::volumes;
@@ -169,7 +171,7 @@ fn complete_joining(
 }
 
 fn read_spec(dir: &Path) -> Result<Config, StartFailure> {
-    files::read_record::<Config>(&dir.join(files::SPEC))
+    safefs::read_record::<Config>(&dir.join(files::SPEC))
         .and_then(|config| config.ok_or_else(|| io::ErrorKind::NotFound.into()))
         .map_err(|error| StartFailure::step("read the configuration", &error))
 }

@@ -1,16 +1,9 @@
-//! Files that a daemon and a shim leave for each other.
+//! Names and formats of the files through which the daemon and a shim exchange state.
 //!
-//! Owns: names inside a container's two directories and the atomic way to write them.
-//! Does not know: what the records mean to the cluster.
-//! Invariant: a record is either absent or whole: written beside its name, synced, renamed, and the
-//! directory synced. A volatile one is whole until the machine goes down.
+//! A container has two directories: one in the data directory, which survives a reboot, and one in
+//! the run directory, which does not. Records are replaced atomically, so a reader finds either a
+//! complete record or none.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
-
-use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::process::ProcessIdentity;
@@ -79,56 +72,12 @@ pub struct StartRecord {
     pub at_ms: u64,
 }
 
-/// Writes `value` as JSON so that after a crash the file is the old one, the new one or absent.
-pub fn write_record<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
-    let bytes = serde_json::to_vec(value)?;
-    write_atomic(path, &bytes)
-}
-
-/// The record, or `None` when there is none.
-pub fn read_record<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
-    match fs::read(path) {
-        Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
-    }
-}
-
-/// Writes, syncs, renames, and syncs the directory.
-pub fn write_atomic(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let parent = path.parent().ok_or_else(|| io::Error::other("path without a directory"))?;
-    let beside = beside(path);
-    let mut file = File::create(&beside)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&beside, path)?;
-    File::open(parent)?.sync_all()
-}
-
-/// As [`write_record`], for a record that need not outlive a power cut.
-pub fn write_volatile_record<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
-    write_volatile(path, &serde_json::to_vec(value)?)
-}
-
-/// Replaces a file atomically without waiting for the disk.
-pub fn write_volatile(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let beside = beside(path);
-    fs::write(&beside, bytes)?;
-    // A rename over a file makes ext4 write the new one out (ext4(5), `auto_da_alloc`).
-    match renameat2(AT_FDCWD, &beside, AT_FDCWD, path, RenameFlags::RENAME_EXCHANGE) {
-        Ok(()) => fs::remove_file(&beside),
-        Err(_) => fs::rename(&beside, path),
-    }
-}
-
-fn beside(path: &Path) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".tmp");
-    PathBuf::from(name)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::path::{Path, PathBuf};
+
+    use serde::de::DeserializeOwned;
+
     use super::*;
     use crate::launch::Launch;
 

@@ -23,11 +23,11 @@ pub mod oci;
 pub mod open_files;
 pub mod process;
 pub mod proto;
-pub mod rootfs;
 pub mod view;
 
 mod container;
 mod device;
+mod rootfs;
 mod space;
 mod supervise;
 mod sys;

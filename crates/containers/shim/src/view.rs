@@ -15,7 +15,8 @@ use nix::sched::{CloneFlags, unshare};
 
 use crate::launch::{Launch, VolumeUse};
 use crate::oci::Config;
-use crate::rootfs::{Root, leave_mount_namespace, mount_overlay};
+use safefs::Root;
+use crate::rootfs::{leave_mount_namespace, mount_overlay};
 pub use crate::space::Access;
 use crate::{executor, files, space, volumes};
 
@@ -105,7 +106,7 @@ fn in_own_mounts<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Re
 /// Answers where the root is.
 fn mount_scope(dir: &Path, scope: Scope) -> io::Result<PathBuf> {
     let mut launch: Launch =
-        files::read_record(&dir.join(files::LAUNCH))?.ok_or(io::ErrorKind::NotFound)?;
+        safefs::read_record(&dir.join(files::LAUNCH))?.ok_or(io::ErrorKind::NotFound)?;
     let access = if let Scope::Mounts(access) = scope { access } else { Access::Read };
     let mut own = space::open(dir, access)?;
     if access == Access::Read {
@@ -136,7 +137,7 @@ fn scratch(dir: &Path) -> io::Result<PathBuf> {
 
 fn mount_binds(dir: &Path, launch: &Launch, rootfs: &Path) -> io::Result<()> {
     let config: Config =
-        files::read_record(&dir.join(files::SPEC))?.ok_or(io::ErrorKind::NotFound)?;
+        safefs::read_record(&dir.join(files::SPEC))?.ok_or(io::ErrorKind::NotFound)?;
     let root = Root::open(rootfs)?;
     volumes::mount_images(&launch.layers_dir, &launch.more.images)?;
     let unfilled = |volume: &VolumeUse| VolumeUse { fill: false, ..volume.clone() };

@@ -23,7 +23,7 @@ use safefs::{Cursor, Mounts, Step, TreeError, Walk, names};
 use crate::executor::os_text;
 use crate::launch::{ImageUse, SharedSource, VolumeUse};
 use crate::process::ProcessIdentity;
-use crate::rootfs::Root;
+use safefs::Root;
 use crate::sys;
 
 const NONE: Option<&str> = None;

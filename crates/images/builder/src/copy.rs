@@ -14,7 +14,7 @@ use dockerfile::plan::{Copy, Ownership, Selection};
 use nix::sys::stat::{SFlag, mknod};
 use nix::sys::time::TimeSpec;
 use runtime::build::{is_archive, unpack_archive};
-use shim::rootfs::resolve_user;
+use safefs::passwd::resolve_user;
 
 use crate::Result;
 use crate::selection::{Match, select};

@@ -9,7 +9,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use base::Timestamp;
-use shim::files;
 use types::VolumePolicy;
 
 use super::{CONTENT, DirectoryIdentity, FORMAT, RECORD, Volume, VolumeMark};
@@ -67,7 +66,7 @@ impl ContainerRuntime {
         self.remove_volume_tombstone(&mark.id)?;
         volume.created_at_ms = created_at_ms(&volume);
         volume.directory = Some(DirectoryIdentity::of(&place)?);
-        files::write_record(&place.join(RECORD), &Volume { mark: Some(mark), kept: None, ..volume })
+        safefs::write_record(&place.join(RECORD), &Volume { mark: Some(mark), kept: None, ..volume })
     }
 
     /// Renames a volume to `NAME.kept-TIME`, and returns that name; `None` if there is no volume.
@@ -102,7 +101,7 @@ impl ContainerRuntime {
         let directory = Some(DirectoryIdentity::of(staged)?);
         let volume = Volume { format: FORMAT, directory, ..volume };
         // First what a full disk can refuse.
-        files::write_record(&staged.join(RECORD), &volume)?;
+        safefs::write_record(&staged.join(RECORD), &volume)?;
         let kept = self.put_aside(&volume.name, reason)?;
         if let Err(error) = self.rename_to(staged, &volume.name) {
             // Else the next task would begin with an empty volume.
@@ -115,7 +114,7 @@ impl ContainerRuntime {
 
     fn put(&self, staged: &Path, volume: Volume) -> io::Result<()> {
         let volume = Volume { format: FORMAT, directory: None, ..volume };
-        files::write_record(&staged.join(RECORD), &volume)?;
+        safefs::write_record(&staged.join(RECORD), &volume)?;
         self.rename_to(staged, &volume.name)
     }
 
@@ -133,7 +132,7 @@ impl ContainerRuntime {
         self.rename_to(&place, &kept)?;
         self.inner.events.tell(|| RuntimeEvent::VolumeRemoved(name.to_owned()));
         let record = Volume { format: FORMAT, ..volume.into_kept(&kept, reason) };
-        if let Err(error) = files::write_record(&self.place(&kept)?.join(RECORD), &record) {
+        if let Err(error) = safefs::write_record(&self.place(&kept)?.join(RECORD), &record) {
             tracing::warn!(volume = kept, %error, "the reason for keeping it is not recorded");
         }
         Ok(Some(kept))

@@ -22,7 +22,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 use interfaces::runtime::RuntimeError;
 use serde::{Deserialize, Serialize};
 use shim::executor::propagation;
-use shim::files;
 use types::Labels;
 use types::last_copy::Permit;
 
@@ -159,7 +158,7 @@ impl VolumeStore {
         let volume = Volume { format: FORMAT, created_at_ms: now_ms(), ..wanted.clone() };
         let made = || -> io::Result<()> {
             fs::create_dir_all(dir.join(CONTENT))?;
-            files::write_record(&dir.join(RECORD), &volume)
+            safefs::write_record(&dir.join(RECORD), &volume)
         };
         made().map_err(io_failed("create the volume", &dir))?;
         drop(turn);
@@ -248,7 +247,7 @@ impl VolumeStore {
 /// belong to the volume again when it is created anew.
 fn read_record(path: &Path) -> io::Result<Option<Volume>> {
     use io::ErrorKind::{InvalidData, UnexpectedEof};
-    match files::read_record(path) {
+    match safefs::read_record(path) {
         Err(error) if matches!(error.kind(), InvalidData | UnexpectedEof) => Ok(None),
         read => read,
     }

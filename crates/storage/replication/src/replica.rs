@@ -86,7 +86,7 @@ impl Replica {
             None => {
                 let state =
                     State { head: Head { round: 0, ..volume.clone() }, tree: Tree::default() };
-                shim::files::write_atomic(&dir.join(STATE), &state.encode_to_vec())?;
+                safefs::write_atomic(&dir.join(STATE), &state.encode_to_vec())?;
                 sync(&dir.ancestors().skip(1).take(3).map(Path::to_owned).collect::<Vec<_>>())?;
                 state
             }

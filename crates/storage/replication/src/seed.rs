@@ -121,7 +121,7 @@ impl Replica {
         for entry in state.tree.entries.iter_mut().filter(|entry| entry.is_file()) {
             entry.object = numbers.get(&entry.object).copied().unwrap_or(entry.object);
         }
-        shim::files::write_atomic(&scratch.join(STATE), &state.encode_to_vec())?;
+        safefs::write_atomic(&scratch.join(STATE), &state.encode_to_vec())?;
         sync(&[objects])?;
         match renameat2(AT_FDCWD, scratch, AT_FDCWD, &self.dir, RenameFlags::RENAME_EXCHANGE) {
             // The file system cannot swap directories, so the primary sends everything.
@@ -183,7 +183,7 @@ pub(crate) fn adopt(state: &State, source: &Path, dest: &Path) -> io::Result<()>
         }
     }
     sync(&written)?;
-    shim::files::write_atomic(&dest.join(STATE), &state.encode_to_vec())
+    safefs::write_atomic(&dest.join(STATE), &state.encode_to_vec())
 }
 
 pub(crate) fn create_objects_dir(copy: &Path) -> io::Result<std::path::PathBuf> {

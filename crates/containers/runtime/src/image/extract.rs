@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{AtFlags, OFlag};
 use nix::unistd::linkat;
-use shim::rootfs::Root;
+use safefs::Root;
 
 use super::compression::decompress;
 use super::files::{Attributes, find_at, is_dir, remove, set_modified};

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::OFlag;
 use nix::sys::stat::{SFlag, fstat};
-use shim::rootfs::{Root, resolve};
+use safefs::{Root, resolve};
 
 use super::below::Below;
 use super::files::{Attributes, is_dir, kind, link_target, make_plain_dir};

@@ -13,7 +13,7 @@ use std::path::Path;
 
 use nix::fcntl::OFlag;
 use nix::sys::stat::{SFlag, fstat};
-use shim::rootfs::Root;
+use safefs::Root;
 
 use super::files::{fd_path, kind};
 

@@ -18,7 +18,7 @@ use nix::fcntl::OFlag;
 use nix::sys::stat::{FileStat, Mode, SFlag, makedev, mknodat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, unlinkat};
-use shim::rootfs::{Root, resolve};
+use safefs::{Root, resolve};
 
 use super::below::Below;
 use super::files::{

@@ -19,7 +19,7 @@ use nix::fcntl::{AtFlags, OFlag};
 use nix::sys::stat::{SFlag, makedev};
 use nix::sys::time::TimeSpec;
 use nix::unistd::linkat;
-use shim::rootfs::{Root, resolve};
+use safefs::{Root, resolve};
 
 use super::compression::decompress;
 use super::digest::HashingReader;

@@ -23,7 +23,7 @@ impl ContainerRuntime {
             {
                 continue;
             }
-            let launch = files::read_record::<Launch>(&container.dir.join(files::LAUNCH));
+            let launch = safefs::read_record::<Launch>(&container.dir.join(files::LAUNCH));
             let mounts = launch.ok().flatten().map(|one| one.more.volumes).unwrap_or_default();
             for outer in mounts.iter().filter(|mount| mount.path == own) {
                 let inner = mounts

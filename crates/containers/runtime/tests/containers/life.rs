@@ -321,7 +321,7 @@ async fn a_new_daemon_adopts() {
 async fn shim_pid(host: &Host, id: &str) -> i32 {
     let path = host.run_dir().join("containers").join(id).join(files::STATE);
     eventually("the state record", async || path.exists()).await;
-    let state: files::StateRecord = files::read_record(&path).unwrap().unwrap();
+    let state: files::StateRecord = safefs::read_record(&path).unwrap().unwrap();
     state.shim.pid as i32
 }
 

@@ -13,7 +13,7 @@ use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
 
 use super::{Failure, NOT_STARTED};
 use crate::oci::{Config, Device};
-use crate::rootfs::Root;
+use safefs::Root;
 
 pub(super) fn make(root: &Root, config: &Config) -> Result<(), Failure> {
     let standard = STANDARD.iter().map(|(name, major, minor)| Device {

@@ -12,18 +12,18 @@ use nix::fcntl::OFlag;
 use nix::mount::{MsFlags, mount};
 use nix::unistd::symlinkat;
 
-use super::options::Options;
+use safefs::mount::MountOptions;
 use super::root::path_of;
 use crate::cgroup::Cgroups;
 use crate::oci::{Config, Mount, NamespaceKind};
-use crate::rootfs::Root;
+use safefs::Root;
 
 const NONE: Option<&str> = None;
 
 pub(super) fn mount_all(
     root: &Root,
     wanted: &Mount,
-    options: &Options,
+    options: &MountOptions,
     config: &Config,
 ) -> io::Result<()> {
     let at = &wanted.destination;

@@ -16,7 +16,7 @@ use super::channel::Channel;
 use super::hooks::{self, Moment};
 use super::{Failure, Job, privileges, program, reaper, root, sysctl, terminal};
 use crate::oci::{Config, NamespaceKind};
-use crate::rootfs::Root;
+use safefs::Root;
 use crate::sys;
 
 /// Ends this process, by executing the program or with a word of why not.

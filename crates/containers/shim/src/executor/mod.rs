@@ -18,7 +18,6 @@ mod hooks;
 mod inside;
 mod loopback;
 mod mounts;
-mod options;
 mod privileges;
 mod program;
 mod reaper;
@@ -36,7 +35,6 @@ use nix::unistd::Pid;
 
 pub(crate) use self::hooks::{Moment, run as run_hooks};
 pub(crate) use self::mounts::make as make_mount;
-pub use self::options::propagation;
 pub(crate) use self::root::path_of;
 pub(crate) use self::terminal::resize;
 
@@ -95,19 +93,6 @@ impl Failure {
     }
 }
 
-/// Mounts a file system among the mounts of this process, with the options of mount(8).
-pub fn mount_at(
-    target: &std::path::Path,
-    kind: &str,
-    device: &str,
-    words: &[String],
-) -> io::Result<()> {
-    let options = options::Options::parse(words);
-    let given = |text: &str| (!text.is_empty() && text != "none").then(|| text.to_owned());
-    let (kind, data) = (given(kind), given(&options.data));
-    nix::mount::mount(Some(device), target, kind.as_deref(), options.flags, data.as_deref())?;
-    Ok(())
-}
 
 /// Docker's code for a container that could not be started.
 pub const NOT_STARTED: i32 = 128;

@@ -13,16 +13,16 @@ use nix::fcntl::OFlag;
 use nix::mount::{MsFlags, mount};
 
 use super::groups;
-use super::options::Options;
+use safefs::mount::MountOptions;
 use super::root::{flags_of, path_of};
 use crate::oci::{Config, Mount};
-use crate::rootfs::Root;
+use safefs::Root;
 use crate::sys;
 
 const NONE: Option<&str> = None;
 
 pub(crate) fn make(root: &Root, wanted: &Mount, config: &Config) -> io::Result<()> {
-    let options = Options::parse(&wanted.options);
+    let options = MountOptions::parse(&wanted.options);
     check_proc(wanted)?;
     match wanted.kind.as_str() {
         _ if options.is_bind() => bind(root, wanted, &options)?,
@@ -47,7 +47,7 @@ fn check_proc(wanted: &Mount) -> io::Result<()> {
 }
 
 /// A copy of what the host has at the source.
-fn bind(root: &Root, wanted: &Mount, options: &Options) -> io::Result<()> {
+fn bind(root: &Root, wanted: &Mount, options: &MountOptions) -> io::Result<()> {
     let source = std::fs::metadata(&wanted.source)
         .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", wanted.source)))?;
     let target = place(root, &wanted.destination, &source)?;
@@ -79,7 +79,7 @@ fn place(root: &Root, destination: &Path, source: &Metadata) -> io::Result<Owned
     root.open_at(destination, OFlag::O_PATH)
 }
 
-fn filesystem(root: &Root, wanted: &Mount, options: &Options) -> io::Result<()> {
+fn filesystem(root: &Root, wanted: &Mount, options: &MountOptions) -> io::Result<()> {
     let kind = wanted.kind.as_str();
     let old_mode = root.open_at(&wanted.destination, OFlag::O_PATH).ok().and_then(|fd| {
         use std::os::unix::fs::PermissionsExt;
@@ -110,7 +110,7 @@ fn filesystem(root: &Root, wanted: &Mount, options: &Options) -> io::Result<()> 
     Ok(())
 }
 
-fn propagate(root: &Root, wanted: &Mount, options: &Options) -> io::Result<()> {
+fn propagate(root: &Root, wanted: &Mount, options: &MountOptions) -> io::Result<()> {
     for flags in &options.propagation {
         let target = root.open_at(&wanted.destination, OFlag::O_PATH)?;
         mount(NONE, path_of(&target).as_str(), NONE, *flags, NONE)?;

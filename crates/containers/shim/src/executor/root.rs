@@ -15,10 +15,10 @@ use nix::sys::stat::{fstat, makedev};
 use nix::sys::statvfs::{FsFlags, fstatvfs};
 use nix::unistd::{chdir, pivot_root};
 
-use super::options::{Options, propagation};
+use safefs::mount::{MountOptions, propagation};
 use super::{Failure, NOT_STARTED, devices, mounts};
 use crate::oci::Config;
-use crate::rootfs::Root;
+use safefs::Root;
 
 const NONE: Option<&str> = None;
 
@@ -40,7 +40,7 @@ pub(super) fn build(config: &Config) -> Result<Root, Failure> {
             .map_err(Failure::at(format_args!("mount {}", one.destination.display())))?;
     }
     let foreign_dev = |one: &crate::oci::Mount| {
-        one.destination == Path::new("/dev") && Options::parse(&one.options).is_bind()
+        one.destination == Path::new("/dev") && MountOptions::parse(&one.options).is_bind()
     };
     if !config.mounts.iter().any(foreign_dev) {
         devices::make(&root, config)?;
@@ -79,7 +79,7 @@ fn take_propagation(config: &Config) -> Result<(), Failure> {
 pub(super) fn protect(root: &Root, config: &Config) -> Result<(), Failure> {
     // Delayed, as there was something to be made in it.
     let dev = config.mounts.iter().find(|one| one.destination == Path::new("/dev"));
-    if dev.is_some_and(|dev| Options::parse(&dev.options).flags.contains(MsFlags::MS_RDONLY)) {
+    if dev.is_some_and(|dev| MountOptions::parse(&dev.options).flags.contains(MsFlags::MS_RDONLY)) {
         remount_read_only(root, "/dev".as_ref()).map_err(Failure::at("protect /dev"))?;
     }
     if config.root.readonly {

@@ -17,7 +17,7 @@ use super::Failure;
 use super::channel::Channel;
 use super::root::path_of;
 use crate::oci::Process;
-use crate::rootfs::Root;
+use safefs::Root;
 use crate::sys::{check, duplicate_onto};
 
 /// Makes it this session's terminal and hands out the other end; `console`: as `/dev/console` too.

@@ -113,7 +113,7 @@ impl Shim {
         mask.add(Signal::SIGCHLD);
         mask.thread_block()?;
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-        let launch: Launch = files::read_record(&dir.join(files::LAUNCH))?
+        let launch: Launch = safefs::read_record(&dir.join(files::LAUNCH))?
             .ok_or_else(|| io::Error::other("the launch record is missing"))?;
         let cgroups = Cgroups::detect()?;
         let shm = dir.join(files::SHM);
@@ -296,7 +296,7 @@ impl Shim {
         let record = StartRecord { run: self.launch.more.run, at_ms: started.at_ms };
         if record.run > 0
             && let Err(error) =
-                files::write_volatile_record(&self.dir.join(files::STARTED), &record)
+                safefs::write_volatile_record(&self.dir.join(files::STARTED), &record)
         {
             eprintln!("shoal shim: start record: {error}");
         }
@@ -308,7 +308,7 @@ impl Shim {
                 shim: shim?,
                 started_at_ms: started.at_ms,
             };
-            files::write_volatile_record(&self.launch.run_dir.join(files::STATE), &record)
+            safefs::write_volatile_record(&self.launch.run_dir.join(files::STATE), &record)
         });
         if let Err(error) = written {
             // A program that has ended at once cannot be observed; its exit record will say more.
@@ -319,14 +319,14 @@ impl Shim {
     /// On a full disk the run directory, usually memory, takes the record.
     fn record_exit(&self, record: &ExitRecord) {
         let write = if self.launch.more.volatile {
-            files::write_volatile_record
+            safefs::write_volatile_record
         } else {
-            files::write_record
+            safefs::write_record
         };
         if let Err(error) = write(&self.dir.join(files::EXIT), record) {
             eprintln!("shoal shim: exit record: {error}");
             let fallback = self.launch.run_dir.join(files::EXIT);
-            if let Err(error) = files::write_record(&fallback, record) {
+            if let Err(error) = safefs::write_record(&fallback, record) {
                 eprintln!("shoal shim: exit record: {error}");
             }
         }

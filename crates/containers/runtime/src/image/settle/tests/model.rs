@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use shim::rootfs::resolve;
+use safefs::resolve;
 
 use super::case::{EntryView, Line, Listing, Owner, name_links, time};
 
