@@ -18,10 +18,7 @@ pub fn failed(step: &'static str, error: &(dyn Error + 'static)) -> RuntimeError
 }
 
 /// Like [`failed`] for I/O on `path`, except that a full disk becomes [`RuntimeError::NoSpace`].
-pub fn io_failed(
-    step: &'static str,
-    path: &Path,
-) -> impl Fn(io::Error) -> RuntimeError + use<> {
+pub fn io_failed(step: &'static str, path: &Path) -> impl Fn(io::Error) -> RuntimeError + use<> {
     let path = path.to_owned();
     move |error| {
         if is_no_space(&error) {

@@ -171,7 +171,8 @@ pub fn private_dir(path: &Path) -> Result<(), FilesError> {
 /// # Errors
 /// When any step fails; `path` is then as it was, or already new.
 pub fn write_atomic(path: &Path, bytes: &[u8], mode: u32) -> Result<(), FilesError> {
-    safefs::write_atomic_with_mode(path, bytes, mode).map_err(|source| FilesError::write(path, source))
+    safefs::write_atomic_with_mode(path, bytes, mode)
+        .map_err(|source| FilesError::write(path, source))
 }
 
 /// The text of a small file; `None` when there is none.

@@ -26,7 +26,10 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-pub use crate::atomic::{read_record, write_atomic, write_atomic_with_mode, write_record, write_volatile, write_volatile_record};
+pub use crate::atomic::{
+    read_record, write_atomic, write_atomic_with_mode, write_record, write_volatile,
+    write_volatile_record,
+};
 pub use crate::entry::{
     attribute, attribute_names, create_dir, create_file, create_node, create_symlink, fd_path,
     find, is_dir, kind, names, open, open_regular, set_attribute, set_mode, set_owner, set_times,

@@ -56,12 +56,7 @@ impl MountOptions {
 }
 
 /// Mounts a file system among the mounts of this process, with the options of mount(8).
-pub fn mount_at(
-    target: &Path,
-    kind: &str,
-    device: &str,
-    words: &[String],
-) -> io::Result<()> {
+pub fn mount_at(target: &Path, kind: &str, device: &str, words: &[String]) -> io::Result<()> {
     let options = MountOptions::parse(words);
     let given = |text: &str| (!text.is_empty() && text != "none").then(|| text.to_owned());
     let (kind, data) = (given(kind), given(&options.data));
@@ -124,8 +119,9 @@ mod tests {
 
     #[test]
     fn words_become_flags_or_the_file_systems_data() {
-        let parse =
-            |text: &str| MountOptions::parse(&text.split(',').map(str::to_owned).collect::<Vec<_>>());
+        let parse = |text: &str| {
+            MountOptions::parse(&text.split(',').map(str::to_owned).collect::<Vec<_>>())
+        };
         let tmpfs = parse("nosuid,strictatime,mode=755,size=64k,defaults");
         assert_eq!(tmpfs.flags, MsFlags::MS_NOSUID | MsFlags::MS_STRICTATIME);
         assert_eq!((tmpfs.data.as_str(), tmpfs.is_bind()), ("mode=755,size=64k", false));

@@ -15,14 +15,14 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use bytes::Bytes;
 use interfaces::runtime::{BoxStream, RegistryAuth, RuntimeError};
+use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
+use safefs::Root;
 use serde::{Deserialize, Serialize};
 use shim::launch::{Launch, More};
-use safefs::Root;
 use shim::view::View;
 
 pub use self::step::{StepConfig, StepEnd, StepSource};
 use crate::create::make_layer;
-use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use crate::image::digest::digest_of;
 pub use crate::image::extract::{is_archive, unpack_archive};
 use crate::image::store::layers::places;

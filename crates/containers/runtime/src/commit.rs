@@ -9,13 +9,15 @@ use std::sync::Arc;
 
 use base::time::rfc3339_ns;
 use bytes::Bytes;
+use clock::now_ms;
 use interfaces::runtime::{BoxStream, ImageRecord, RuntimeError};
+use interfaces::runtime_errors::{blocking, failed, invalid, refused};
 use serde_json::{Map, Value, json};
 use shim::view::{Scope, View};
 use tokio::sync::mpsc;
 
+use crate::ContainerRuntime;
 use crate::copy::{PIECES_MAX, feed};
-use interfaces::runtime_errors::{blocking, failed, invalid, refused};
 use crate::image::chunks::ChunkReader;
 use crate::image::digest::digest_of;
 use crate::image::manifest::architecture;
@@ -25,8 +27,6 @@ use crate::image::store::layers::{Loose, places};
 use crate::image::tree::write_own_layer;
 use crate::image::{DOCUMENT_BYTES_MAX, ImageConfig, StoredImage};
 use crate::sweep::{keep_layers, sweep_later};
-use crate::{ContainerRuntime};
-use clock::now_ms;
 
 /// Description of an image that is to be made.
 #[derive(Clone, Debug, Default)]

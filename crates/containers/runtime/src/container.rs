@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use base::Timestamp;
 use interfaces::runtime::{ContainerState, Exit, HealthCounts, MountedDataFile, RuntimeError};
+use interfaces::runtime_errors::{blocking, io_failed, refused};
 use shim::cgroup::Cgroups;
 use shim::files::{self, StateRecord};
 use shim::proto::{
@@ -30,7 +31,6 @@ use tokio::sync::{mpsc, watch};
 
 use crate::Inner;
 use crate::binary::ShimBinary;
-use interfaces::runtime_errors::{blocking, io_failed, refused};
 use crate::record::ContainerRecord;
 use crate::traces::{read_exit, read_start, shim_has_ended, try_lock};
 use crate::volume::LeaseState;

@@ -8,11 +8,11 @@ use std::net::IpAddr;
 use std::sync::{Arc, PoisonError};
 
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::{blocking, failed, io_failed};
 use shim::files;
 use shim::oci::{Config, NamespaceKind, Pids};
 
 use crate::container::Container;
-use interfaces::runtime_errors::{blocking, failed, io_failed};
 use crate::record::ContainerRecord;
 use crate::{ContainerRuntime, Inner, Limits, hostfiles};
 

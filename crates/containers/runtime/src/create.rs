@@ -14,7 +14,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, PoisonError};
 
+use clock::now_ms;
 use interfaces::runtime::{ContainerConfig, RuntimeError};
+use interfaces::runtime_errors::{invalid, io_failed, refused};
+use local_volumes::{Volume, random_name};
 use shim::files;
 use shim::launch::{Launch, Lease, More};
 use shim::oci::Config;
@@ -23,16 +26,13 @@ use types::{ContainerSpec, VolumeOptions};
 
 use crate::cdi::Devices;
 use crate::facts::DisplayFacts;
-use interfaces::runtime_errors::{invalid, io_failed, refused};
 use crate::image::{ImageConfig, StoredImage};
 use crate::record::{ContainerRecord, Owner, RECORD};
 use crate::spec::{
     Confinement, MountPlan, Program, ResolvedSpec, Sources, SpecContext, build_spec,
     resolve_program,
 };
-use crate::volume::Volume;
 use crate::{Inner, hostfiles, kernel, seccomp};
-use clock::now_ms;
 
 /// Makes the container unless it is there. Blocks.
 pub(crate) fn create(inner: &Arc<Inner>, config: &ContainerConfig) -> Result<(), RuntimeError> {
@@ -56,7 +56,7 @@ pub(crate) fn create(inner: &Arc<Inner>, config: &ContainerConfig) -> Result<(),
     if written.is_err() {
         own_volumes
             .iter()
-            .for_each(|name| drop(inner.volumes.remove(name, Permit::named_by_user())));
+            .for_each(|name| drop(inner.volumes.remove_blocking(name, Permit::named_by_user())));
     }
     written?;
     inner.add(record);
@@ -151,7 +151,7 @@ impl Sources for NodeSources<'_> {
         options: &VolumeOptions,
     ) -> Result<(String, PathBuf), RuntimeError> {
         let driver = options.driver.clone().unwrap_or_default();
-        let volume = self.inner.volumes.take(&Volume {
+        let volume = self.inner.volumes.get_or_create(&Volume {
             name: name.map_or_else(random_name, str::to_owned),
             labels: options.labels.clone(),
             options: driver.options,
@@ -176,14 +176,6 @@ impl Sources for NodeSources<'_> {
     fn data(&self) -> PathBuf {
         self.inner.options.data_dir.clone()
     }
-}
-
-/// 64 hexadecimal digits, as docker's anonymous volumes have them.
-pub(crate) fn random_name() -> String {
-    let mut bytes = [0; 32];
-    // The kernel's own source never fails once the machine has started.
-    let _ = ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes);
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 pub(crate) fn check_id(id: &str) -> Result<(), RuntimeError> {
@@ -299,7 +291,8 @@ fn keep_filter(inner: &Inner, program: &[seccomp::Instruction]) -> Result<PathBu
     let digest = crate::image::digest::digest_of(&bytes);
     let name = format!("{}.bpf", &digest["sha256:".len()..][..32]);
     let path = inner.options.run_dir.join(crate::FILTERS_DIR).join(name);
-    safefs::write_atomic(&path, &bytes).map_err(io_failed("write the system call filter", &path))?;
+    safefs::write_atomic(&path, &bytes)
+        .map_err(io_failed("write the system call filter", &path))?;
     Ok(path)
 }
 

@@ -8,6 +8,7 @@ use std::fmt::{self, Debug};
 use std::sync::{Arc, OnceLock};
 
 use interfaces::runtime::Health;
+use local_volumes::VolumeEvent;
 
 use crate::{ContainerFacts, ContainerRuntime};
 
@@ -50,6 +51,17 @@ type Listener = Box<dyn Fn(RuntimeEvent) + Send + Sync>;
 pub(crate) struct Events(Arc<OnceLock<Listener>>);
 
 impl Events {
+    /// Returns a listener that passes on the events of the volume store.
+    pub(crate) fn volume_listener(&self) -> Box<dyn Fn(VolumeEvent) + Send + Sync> {
+        let events = self.clone();
+        Box::new(move |event| {
+            events.tell(|| match event {
+                VolumeEvent::Created(name) => RuntimeEvent::VolumeCreated(name),
+                VolumeEvent::Removed(name) => RuntimeEvent::VolumeRemoved(name),
+            });
+        })
+    }
+
     pub(crate) fn tell(&self, event: impl FnOnce() -> RuntimeEvent) {
         if let Some(listener) = self.0.get() {
             listener(event());

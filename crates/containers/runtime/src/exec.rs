@@ -10,7 +10,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use clock::now_ms;
 use interfaces::runtime::{ContainerState, RuntimeError};
+use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
+use local_volumes::random_name;
 use shim::files::{self, StateRecord};
 use shim::launch::{Launch, More};
 use shim::oci::{Config, ConsoleSize};
@@ -20,13 +23,10 @@ use shim::view::{Access, Scope};
 
 use crate::container::{Container, Phase};
 use crate::copy::find_user;
-use crate::create::random_name;
-use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use crate::record::{ContainerRecord, Owner};
 use crate::spec::merge_environment;
 use crate::streams::{self, Reader, Writer};
 use crate::{ContainerRuntime, Inner, capability};
-use clock::now_ms;
 
 /// Program that is to be run in a running container, and its settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

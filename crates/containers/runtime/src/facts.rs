@@ -9,24 +9,18 @@ use std::sync::Arc;
 
 use base::Timestamp;
 use interfaces::runtime::{ContainerState, RegistryAuth, RuntimeError};
+use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use serde::{Deserialize, Serialize};
 use shim::files;
 use shim::oci::{Config, Mount};
 use shim::proto::{HealthReport, Request};
-use types::last_copy::Permit;
 
 use crate::cdi::Devices;
 use crate::container::Container;
-use crate::create::random_name;
-use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use crate::image::lookup;
 use crate::image::reference::parse_name;
 use crate::sweep::sweep_later;
-use crate::volume::Volume;
 use crate::{ContainerRuntime, Inner, operate};
-
-/// Docker's mark of a volume that was made without a name.
-const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
 
 /// Details of a container that only people need; absent in records of the first release.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -189,59 +183,6 @@ impl ContainerRuntime {
     pub async fn devices(&self) -> Vec<String> {
         let dirs = self.inner.options.cdi_dirs.clone();
         interfaces::run_blocking(move || Devices::read(&dirs).names()).await.unwrap_or_default()
-    }
-
-    /// Every volume of this node.
-    pub fn volumes(&self) -> Result<Vec<Volume>, RuntimeError> {
-        self.inner.volumes.list()
-    }
-
-    pub fn volume(&self, name: &str) -> Result<Option<Volume>, RuntimeError> {
-        self.inner.volumes.find(name)
-    }
-
-    #[must_use]
-    pub fn volume_path(&self, name: &str) -> PathBuf {
-        self.inner.volumes.path(name)
-    }
-
-    /// The volume of that name, made when there is none; without a name, one with a random name.
-    pub async fn create_volume(
-        &self,
-        name: &str,
-        mut volume: Volume,
-    ) -> Result<Volume, RuntimeError> {
-        let anonymous = name.is_empty();
-        volume.labels.extend(anonymous.then(|| (ANONYMOUS_LABEL.to_owned(), String::new())));
-        let name = if anonymous { random_name() } else { name.to_owned() };
-        let inner = Arc::clone(&self.inner);
-        blocking("create a volume", move || {
-            inner.volumes.take(&Volume { name, anonymous, ..volume })
-        })
-        .await
-    }
-
-    /// The caller has seen to it that no container has it.
-    pub async fn remove_volume(&self, name: &str, permit: Permit) -> Result<(), RuntimeError> {
-        let (inner, name) = (Arc::clone(&self.inner), name.to_owned());
-        blocking("remove a volume", move || inner.volumes.remove(&name, permit)).await
-    }
-
-    #[must_use]
-    pub fn is_volume_used(&self, name: &str) -> bool {
-        self.user_of_volume(name).is_some()
-    }
-
-    /// A container that has the volume.
-    #[must_use]
-    pub fn user_of_volume(&self, name: &str) -> Option<String> {
-        self.inner.user_of_volume(name)
-    }
-
-    /// Bytes of its files.
-    pub async fn volume_size(&self, name: &str) -> u64 {
-        let path = self.inner.volumes.path(name);
-        interfaces::run_blocking(move || safefs::size(&path)).await.unwrap_or_default()
     }
 
     /// Sends a signal to the container's program, which goes on if it was paused. One that does

@@ -41,7 +41,6 @@ mod standalone;
 mod streams;
 mod sweep;
 mod traces;
-mod tracker;
 mod transfer;
 mod usage;
 mod view;
@@ -59,42 +58,42 @@ use interfaces::runtime::{
     BoxStream, ContainerConfig, ContainerObservation, ContainerState, HealthCounts, ImageRecord,
     LogLine, LogOptions, MountedDataFile, PullItem, RegistryAuth, Runtime, RuntimeError,
 };
+use interfaces::runtime_errors::{blocking, io_failed};
+use local_volumes::VolumeStore;
+pub use local_volumes::{DirectoryFault, Volume, VolumeMark};
 use shim::cgroup::Cgroups;
 use shim::proto::Request;
+pub use shim::proto::{Attach, HealthReport};
 use tokio::sync::OwnedMutexGuard;
+use types::last_copy::Permit;
 
+use crate::binary::ShimBinary;
 pub use crate::commit::NewImage;
+use crate::container::{Container, Phase};
 pub use crate::copy::PathFacts;
+use crate::dockers_view::DockersView;
+use crate::events::Events;
 pub use crate::events::{ContainerEvent, RuntimeEvent};
+use crate::exec::Execs;
 pub use crate::exec::{ExecConfig, ExecFacts};
 pub use crate::facts::{ContainerFacts, MountFacts, RemoteImage};
 pub use crate::features::HostFeatures;
+use crate::image::StoredImage;
 pub use crate::image::download::http_client;
+use crate::image::pull::Ways;
 pub use crate::image::push::PushItem;
 pub use crate::image::search::SearchResult;
+use crate::image::store::ImageStore;
 pub use crate::processes::Processes;
+use crate::record::ContainerRecord;
 pub use crate::spec::parse_signal as signal_number;
 pub use crate::spec::{Limits, MASKED_PATHS, READONLY_PATHS};
 pub use crate::standalone::StandaloneConfig;
 pub use crate::streams::{Reader, StreamEvent, Writer};
+use crate::traces::{observe_phase, shim_has_ended};
 pub use crate::transfer::{ImageOffer, OfferedLayer};
 pub use crate::usage::{DiskUsage, InterfaceUsage, Usage};
-pub use crate::volume::{DirectoryFault, Volume, VolumeMark, VolumeWriters};
-pub use shim::proto::{Attach, HealthReport};
-use types::last_copy::Permit;
-
-use crate::binary::ShimBinary;
-use crate::container::{Container, Phase};
-use crate::dockers_view::DockersView;
-use crate::events::Events;
-use crate::exec::Execs;
-use interfaces::runtime_errors::{blocking, io_failed};
-use crate::image::StoredImage;
-use crate::image::pull::Ways;
-use crate::image::store::ImageStore;
-use crate::record::ContainerRecord;
-use crate::traces::{observe_phase, shim_has_ended};
-use crate::volume::VolumeStore;
+pub use crate::volume::VolumeWriters;
 
 /// The socket of the node's API, in the run directory.
 pub const API_SOCKET: &str = "shoal.sock";
@@ -140,7 +139,7 @@ struct Inner {
     cgroups: Cgroups,
     boot_id: String,
     store: Arc<ImageStore>,
-    volumes: VolumeStore,
+    volumes: Arc<VolumeStore>,
     execs: Execs,
     events: Events,
     features: OnceLock<HostFeatures>,
@@ -240,10 +239,11 @@ impl Inner {
             records.flat_map(|record| record.layers).collect()
         };
         let store = Arc::new(ImageStore::open_for(&options.data_dir, layers_in_use)?);
-        let volumes = VolumeStore::open(&options.data_dir)?;
+        let events = Events::default();
+        let volumes = Arc::new(VolumeStore::open(&options.data_dir, events.volume_listener())?);
         let view = DockersView::new(&options.data_dir);
         Ok(Self {
-            events: volumes.events.clone(),
+            events,
             features: OnceLock::new(),
             volumes,
             execs: Execs::default(),
@@ -367,7 +367,12 @@ impl Inner {
         id: &str,
     ) -> Result<(Arc<Container>, OwnedMutexGuard<()>), RuntimeError> {
         let lock = Arc::clone(&self.existing(id)?.shared.layer).lock_owned();
-        let busy = |_| interfaces::runtime_errors::refused("wait for the container's files", "they are being copied");
+        let busy = |_| {
+            interfaces::runtime_errors::refused(
+                "wait for the container's files",
+                "they are being copied",
+            )
+        };
         let lock = tokio::time::timeout(COPY_LIMIT, lock).await.map_err(busy)?;
         Ok((self.existing(id)?, lock))
     }
@@ -416,7 +421,7 @@ impl Inner {
     /// unmounted when no container uses them any more.
     fn release_volumes(&self, record: &ContainerRecord) {
         for name in &record.own_volumes {
-            if let Err(error) = self.volumes.remove(name, Permit::named_by_user()) {
+            if let Err(error) = self.volumes.remove_blocking(name, Permit::named_by_user()) {
                 tracing::warn!(volume = %name, %error, "a container's own volume stays");
             }
         }
@@ -568,7 +573,6 @@ fn check_instance_id(id: &str) -> Result<(), RuntimeError> {
     }
     Ok(())
 }
-
 
 const CONTAINERS_DIR: &str = "containers";
 /// For the shims that are starting a container just now.

@@ -8,10 +8,10 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::time::Duration;
 
+use interfaces::runtime_errors::blocking;
 use tokio::time::sleep;
 
 use crate::container::{Container, Phase};
-use interfaces::runtime_errors::blocking;
 
 /// Between two looks, at first and at last.
 const PERIOD_FLOOR: Duration = Duration::from_millis(2);

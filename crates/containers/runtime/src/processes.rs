@@ -7,11 +7,11 @@ use std::fs;
 use std::path::Path;
 
 use base::Timestamp;
-use interfaces::runtime::RuntimeError;
-
-use interfaces::runtime_errors::{blocking, invalid};
-use crate::{ContainerRuntime};
 use clock::now_ms;
+use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::{blocking, invalid};
+
+use crate::ContainerRuntime;
 
 /// Titles, and a row a process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

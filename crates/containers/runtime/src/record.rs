@@ -11,11 +11,11 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::{failed, io_failed, refused};
 use serde::{Deserialize, Serialize};
 use types::LogDriver;
 
 use crate::facts::DisplayFacts;
-use interfaces::runtime_errors::{failed, io_failed, refused};
 
 /// Record that the daemon must keep of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,10 +13,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 
 use interfaces::runtime::{ContainerConfig, RuntimeError};
+use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use types::{Labels, VolumeOptions};
 
 use crate::container::Phase;
-use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use crate::image::{ExecutionConfig, ImageConfig};
 use crate::record::{SETTINGS, Standalone};
 use crate::spec::{Program, Sources, resolve_program};
@@ -139,7 +139,7 @@ impl Sources for HeldSources<'_> {
         let name = name.ok_or_else(|| invalid("--mount", "a volume needs a name"))?;
         let volumes = &self.inner.volumes;
         if volumes.find(name)?.is_none() {
-            volumes.take(&Volume {
+            volumes.get_or_create(&Volume {
                 name: name.to_owned(),
                 labels: options.labels.clone(),
                 options: options.driver.clone().unwrap_or_default().options,

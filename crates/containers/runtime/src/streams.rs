@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::io_failed;
 use shim::proto::{Attach, Decoder, PIECE_BYTES_MAX, Report, Request};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
@@ -14,7 +15,6 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc;
 
 use crate::container::{Container, Phase};
-use interfaces::runtime_errors::io_failed;
 
 /// Event that a reader of a program's streams receives.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use base::Timestamp;
 use interfaces::runtime::{Exit, RuntimeError};
+use interfaces::runtime_errors::refused;
 use shim::cgroup::Cgroups;
 use shim::files::{self, ExitRecord, StartRecord, StateRecord};
 
 use crate::container::Phase;
-use interfaces::runtime_errors::refused;
 use crate::record::ContainerRecord;
 
 /// Finds out where a container of an earlier daemon is. Blocks. Whoever gets `Starting` or

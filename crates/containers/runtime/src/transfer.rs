@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use interfaces::runtime::{BoxStream, ImageRecord, RegistryAuth, RuntimeError};
+use interfaces::runtime_errors::{blocking, failed, invalid, refused};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use crate::ContainerRuntime;
 use crate::copy::feed;
-use interfaces::runtime_errors::{blocking, failed, invalid, refused};
 use crate::image::chunks::ChunkReader;
 use crate::image::digest::digest_of;
 use crate::image::proof::ManifestChain;

@@ -9,10 +9,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::blocking;
 
 use crate::ContainerRuntime;
 use crate::container::Phase;
-use interfaces::runtime_errors::blocking;
 
 /// Counters since the container began, and what it has now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -11,12 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::Stream;
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::{blocking, io_failed, refused};
 use shim::process::ProcessIdentity;
 use shim::view::{Access, Scope, View};
 
 use crate::container::{Container, Phase};
 use crate::copy::checked;
-use interfaces::runtime_errors::{blocking, io_failed, refused};
 use crate::image::diff;
 use crate::image::init::Lower;
 use crate::image::tree::{TreePart, write_seen};

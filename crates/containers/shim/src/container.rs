@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::unistd::{Gid, Uid, fchown, pipe2};
+use safefs::Root;
+use safefs::passwd::{User, resolve_user};
 
 use crate::cgroup::Cgroups;
 use crate::executor::{self, Failure, Job, NOT_STARTED};
@@ -19,8 +21,6 @@ use crate::oci::{self, Capabilities, Config};
 use crate::open_files;
 use crate::process::ProcessIdentity;
 use crate::proto::FailureKind;
-use safefs::Root;
-use safefs::passwd::{User, resolve_user};
 use crate::rootfs::mount_overlay;
 use crate::space::{self, Access};
 use crate::sys::{self, check};

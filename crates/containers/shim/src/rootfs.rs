@@ -49,4 +49,3 @@ pub(crate) fn mount_overlay(launch: &Launch, own: &Path, dir: &Path) -> io::Resu
     mounted?;
     Ok(rootfs)
 }
-

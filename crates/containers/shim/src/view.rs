@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
+use safefs::Root;
 
 use crate::launch::{Launch, VolumeUse};
 use crate::oci::Config;
-use safefs::Root;
 use crate::rootfs::{leave_mount_namespace, mount_overlay};
 pub use crate::space::Access;
 use crate::{executor, files, space, volumes};

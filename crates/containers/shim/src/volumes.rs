@@ -18,12 +18,12 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::stat::{FileStat, Mode, SFlag, fstat, fstatat, mkdirat};
 use nix::sys::time::TimeSpec;
+use safefs::Root;
 use safefs::{Cursor, Mounts, Step, TreeError, Walk, names};
 
 use crate::executor::os_text;
 use crate::launch::{ImageUse, SharedSource, VolumeUse};
 use crate::process::ProcessIdentity;
-use safefs::Root;
 use crate::sys;
 
 const NONE: Option<&str> = None;

@@ -167,7 +167,7 @@ impl Keeper {
             let mut volume = Volume::default();
             volume.options = options.driver.unwrap_or_default().options;
             volume.labels = options.labels;
-            let made = runtime.create_volume(&point.mount.source, volume).await;
+            let made = runtime.volumes().create(&point.mount.source, volume).await;
             point.mount.source = made.map_err(fault::of_runtime)?.name;
         }
         let config = spec::runtime_config(id, settings)?;

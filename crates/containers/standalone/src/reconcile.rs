@@ -190,7 +190,7 @@ impl Keeper {
             let volume = &point.mount.source;
             if !volume.is_empty()
                 && !runtime.is_volume_used(volume)
-                && let Err(error) = runtime.remove_volume(volume, Permit::named_by_user()).await
+                && let Err(error) = runtime.volumes().remove(volume, Permit::named_by_user()).await
             {
                 tracing::warn!(volume, %error, "an anonymous volume stays");
             }

@@ -9,47 +9,46 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use base::Timestamp;
+use clock::now_ms;
 use types::VolumePolicy;
 
-use super::{CONTENT, DirectoryIdentity, FORMAT, RECORD, Volume, VolumeMark};
-use crate::events::RuntimeEvent;
-use crate::{ContainerRuntime};
-use clock::now_ms;
+use crate::identity::DirectoryIdentity;
+use crate::store::{CONTENT_DIR, FORMAT, RECORD, Volume, VolumeEvent, VolumeMark, VolumeStore};
+
+/// Fails if a container uses the named volume. It is called while the store is locked.
+pub type IdleCheck<'a> = &'a dyn Fn(&str) -> io::Result<()>;
 
 impl Volume {
     /// Without the labels that would have it copied or backed up.
-    pub(super) fn into_kept(mut self, name: &str, reason: &str) -> Self {
+    pub(crate) fn into_kept(mut self, name: &str, reason: &str) -> Self {
         self.labels.retain(|label, _| !VolumePolicy::reads(label));
         self.directory = None;
         Self { name: name.into(), mark: None, kept: Some(reason.into()), anonymous: false, ..self }
     }
 }
 
-impl ContainerRuntime {
-    /// Name of the folder with a volume's files, in the volume's own.
-    pub const VOLUME_CONTENT: &'static str = CONTENT;
-
+impl VolumeStore {
     /// Has a folder for each volume. Names that begin with a dot are free for other uses.
     #[must_use]
-    pub fn volumes_dir(&self) -> &Path {
-        &self.inner.volumes.dir
+    pub fn dir(&self) -> &Path {
+        &self.dir
     }
 
     /// Wakes when a named volume has come or gone.
     #[must_use]
-    pub fn watch_volumes(&self) -> tokio::sync::watch::Receiver<()> {
-        self.inner.volumes.changed.subscribe()
+    pub fn subscribe(&self) -> tokio::sync::watch::Receiver<()> {
+        self.changed.subscribe()
     }
 
     /// Records that the volume, with the directory that it has now, is the cluster's.
-    pub fn mark_volume(&self, name: &str, mark: VolumeMark) -> io::Result<()> {
+    pub fn mark(&self, name: &str, mark: VolumeMark) -> io::Result<()> {
         self.write_mark(name, mark, |volume| volume.created_at_ms)
     }
 
     /// The same for a directory that does not continue the volume's data. With a new creation time,
     /// a standby retains its copy instead of syncing over it.
-    pub fn mark_volume_anew(&self, name: &str, mark: VolumeMark) -> io::Result<()> {
-        fs::create_dir_all(self.place(name)?.join(CONTENT))?;
+    pub fn mark_as_new(&self, name: &str, mark: VolumeMark) -> io::Result<()> {
+        fs::create_dir_all(self.place(name)?.join(CONTENT_DIR))?;
         self.write_mark(name, mark, |volume| now_ms().max(volume.created_at_ms + 1))
     }
 
@@ -59,56 +58,65 @@ impl ContainerRuntime {
         mark: VolumeMark,
         created_at_ms: impl Fn(&Volume) -> u64,
     ) -> io::Result<()> {
-        let _turn = self.inner.volumes.turn();
+        let _turn = self.turn();
         let mut volume =
-            self.volume(name).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
+            self.find(name).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
         let place = self.place(name)?;
-        self.remove_volume_tombstone(&mark.id)?;
+        self.remove_tombstone(&mark.id)?;
         volume.created_at_ms = created_at_ms(&volume);
         volume.directory = Some(DirectoryIdentity::of(&place)?);
-        safefs::write_record(&place.join(RECORD), &Volume { mark: Some(mark), kept: None, ..volume })
+        safefs::write_record(
+            &place.join(RECORD),
+            &Volume { mark: Some(mark), kept: None, ..volume },
+        )
     }
 
     /// Renames a volume to `NAME.kept-TIME`, and returns that name; `None` if there is no volume.
-    pub fn keep_volume(&self, name: &str, reason: &str) -> io::Result<Option<String>> {
-        let _turn = self.inner.volumes.turn();
-        self.put_aside(name, reason)
+    pub fn retain(
+        &self,
+        name: &str,
+        reason: &str,
+        check_idle: IdleCheck<'_>,
+    ) -> io::Result<Option<String>> {
+        let _turn = self.turn();
+        self.put_aside(name, reason, check_idle)
     }
 
-    /// Makes a kept volume of `staged`, a folder with [`Self::VOLUME_CONTENT`]; returns its name.
-    pub fn keep_folder(&self, staged: &Path, volume: Volume, reason: &str) -> io::Result<String> {
-        let _turn = self.inner.volumes.turn();
+    /// Makes a kept volume of `staged`, a folder with [`CONTENT_DIR`]; returns its name.
+    pub fn retain_dir(&self, staged: &Path, volume: Volume, reason: &str) -> io::Result<String> {
+        let _turn = self.turn();
         let name = self.kept_name(&volume.name);
         self.put(staged, volume.into_kept(&name, reason))?;
         Ok(name)
     }
 
     /// Makes a new volume of `staged`.
-    pub fn add_volume(&self, staged: &Path, volume: Volume) -> io::Result<()> {
-        let _turn = self.inner.volumes.turn();
+    pub fn add(&self, staged: &Path, volume: Volume) -> io::Result<()> {
+        let _turn = self.turn();
         self.put(staged, volume)
     }
 
     /// Makes a volume of `staged`. One of the same name is kept, under the name that is returned.
-    pub fn replace_volume(
+    pub fn replace(
         &self,
         staged: &Path,
         volume: Volume,
         reason: &str,
+        check_idle: IdleCheck<'_>,
     ) -> io::Result<Option<String>> {
-        let _turn = self.inner.volumes.turn();
+        let _turn = self.turn();
         let place = self.place(&volume.name)?;
         let directory = Some(DirectoryIdentity::of(staged)?);
         let volume = Volume { format: FORMAT, directory, ..volume };
         // First what a full disk can refuse.
         safefs::write_record(&staged.join(RECORD), &volume)?;
-        let kept = self.put_aside(&volume.name, reason)?;
+        let kept = self.put_aside(&volume.name, reason, check_idle)?;
         if let Err(error) = self.rename_to(staged, &volume.name) {
             // Else the next task would begin with an empty volume.
-            kept.iter().try_for_each(|kept| fs::rename(self.volumes_dir().join(kept), &place))?;
+            kept.iter().try_for_each(|kept| fs::rename(self.dir().join(kept), &place))?;
             return Err(error);
         }
-        volume.mark.map_or(Ok(()), |mark| self.remove_volume_tombstone(&mark.id))?;
+        volume.mark.map_or(Ok(()), |mark| self.remove_tombstone(&mark.id))?;
         Ok(kept)
     }
 
@@ -118,19 +126,24 @@ impl ContainerRuntime {
         self.rename_to(staged, &volume.name)
     }
 
-    fn put_aside(&self, name: &str, reason: &str) -> io::Result<Option<String>> {
+    fn put_aside(
+        &self,
+        name: &str,
+        reason: &str,
+        check_idle: IdleCheck<'_>,
+    ) -> io::Result<Option<String>> {
         let place = self.place(name)?;
         if !place.exists() {
             return Ok(None);
         }
-        self.check_volume_idle(name)?;
+        check_idle(name)?;
         // Somebody may have put files there by hand.
-        let volume = self.volume(name).map_err(io::Error::other)?.unwrap_or_default();
+        let volume = self.find(name).map_err(io::Error::other)?.unwrap_or_default();
         // A disk that a user mounted there has the data, and moves along with the rename.
-        self.inner.volumes.unmount(name);
+        self.unmount(name);
         let kept = self.kept_name(name);
         self.rename_to(&place, &kept)?;
-        self.inner.events.tell(|| RuntimeEvent::VolumeRemoved(name.to_owned()));
+        (self.listener)(VolumeEvent::Removed(name.to_owned()));
         let record = Volume { format: FORMAT, ..volume.into_kept(&kept, reason) };
         if let Err(error) = safefs::write_record(&self.place(&kept)?.join(RECORD), &record) {
             tracing::warn!(volume = kept, %error, "the reason for keeping it is not recorded");
@@ -141,15 +154,15 @@ impl ContainerRuntime {
     /// Fails if the name is taken: no volume's folder is empty.
     fn rename_to(&self, folder: &Path, name: &str) -> io::Result<()> {
         fs::rename(folder, self.place(name)?)?;
-        File::open(self.volumes_dir())?.sync_all()?;
-        self.inner.volumes.changed.send_replace(());
-        self.inner.events.tell(|| RuntimeEvent::VolumeCreated(name.to_owned()));
+        File::open(self.dir())?.sync_all()?;
+        self.changed.send_replace(());
+        (self.listener)(VolumeEvent::Created(name.to_owned()));
         Ok(())
     }
 
-    pub(super) fn place(&self, name: &str) -> io::Result<PathBuf> {
+    pub(crate) fn place(&self, name: &str) -> io::Result<PathBuf> {
         types::check_volume_name("name", name).map_err(|fault| io::Error::other(fault.message))?;
-        Ok(self.volumes_dir().join(name))
+        Ok(self.dir().join(name))
     }
 
     fn kept_name(&self, name: &str) -> String {
@@ -158,7 +171,7 @@ impl ContainerRuntime {
             let (year, month, day, hour, minute, second, _) = Timestamp(at).civil();
             let kept =
                 format!("{stem}.kept-{year}{month:02}{day:02}-{hour:02}{minute:02}{second:02}");
-            if !self.volumes_dir().join(&kept).exists() {
+            if !self.dir().join(&kept).exists() {
                 return kept;
             }
             at += 1_000;

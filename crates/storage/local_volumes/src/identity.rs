@@ -15,12 +15,12 @@ use nix::fcntl::OFlag;
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, statfs};
 use serde::{Deserialize, Serialize};
 
-use super::{CONTENT, RECORD, is_mounted, read_record};
-use crate::ContainerRuntime;
+use crate::mount::is_mounted;
+use crate::store::{CONTENT_DIR, RECORD, VolumeStore, read_record};
 
 /// Identifies a volume's directory across reboots and renames.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct DirectoryIdentity {
+pub struct DirectoryIdentity {
     content: Inode,
     /// The directory that holds the record. If that has changed too, the whole data directory was
     /// copied, for example to a larger disk.
@@ -100,8 +100,8 @@ impl Inode {
 
 impl DirectoryIdentity {
     /// Reads the identity of the volume in `dir`.
-    pub(super) fn of(dir: &Path) -> io::Result<Self> {
-        let content = dir.join(CONTENT);
+    pub(crate) fn of(dir: &Path) -> io::Result<Self> {
+        let content = dir.join(CONTENT_DIR);
         Ok(Self {
             content: Inode::of(&content)?,
             parent: Inode::of(dir)?,
@@ -111,7 +111,7 @@ impl DirectoryIdentity {
 
     /// `Ok(false)` if the directory in `dir` is a copy that may be recorded in place of this one.
     fn check(&self, dir: &Path) -> Result<bool, DirectoryFault> {
-        let content = dir.join(CONTENT);
+        let content = dir.join(CONTENT_DIR);
         if Inode::of(&content)?.is(self.content) {
             return Ok(true);
         }
@@ -124,29 +124,29 @@ impl DirectoryIdentity {
     }
 }
 
-impl ContainerRuntime {
+impl VolumeStore {
     /// Checks that a volume has the directory that its record names. `Ok(false)` means that the
-    /// directory is fine but not recorded yet, which [`Self::mark_volume`] does.
-    pub fn check_volume_directory(&self, name: &str) -> Result<bool, DirectoryFault> {
+    /// directory is fine but not recorded yet, which [`Self::mark`] does.
+    pub fn check_directory(&self, name: &str) -> Result<bool, DirectoryFault> {
         let dir = self.place(name)?;
         let Some(volume) = read_record(&dir.join(RECORD))? else {
-            let has_files = dir.join(CONTENT).exists();
+            let has_files = dir.join(CONTENT_DIR).exists();
             return Err(if has_files { DirectoryFault::NoRecord } else { DirectoryFault::Gone });
         };
         if !volume.options.is_empty() {
             return Ok(true);
         }
         // A file system that has shut down still answers `stat` from memory.
-        fs::read_dir(dir.join(CONTENT))?.next().transpose()?;
+        fs::read_dir(dir.join(CONTENT_DIR))?.next().transpose()?;
         volume.directory.map_or(Ok(false), |recorded| recorded.check(&dir))
     }
 
     /// Checks that a volume's disk accepts writes, with a file that never has a name. A full disk
     /// passes, because a failover would not help.
-    pub fn check_volume_writable(&self, name: &str) -> Result<(), DirectoryFault> {
+    pub fn check_writable(&self, name: &str) -> Result<(), DirectoryFault> {
         let mut options = File::options();
         options.write(true).mode(0o600).custom_flags(OFlag::O_TMPFILE.bits());
-        match options.open(self.volume_path(name)).map_err(DirectoryFault::from) {
+        match options.open(self.path(name)).map_err(DirectoryFault::from) {
             Err(fault @ DirectoryFault::Failing(_)) => Err(fault),
             _ => Ok(()),
         }
@@ -155,7 +155,7 @@ impl ContainerRuntime {
     /// `true` if somebody has mounted a file system on the volume's directory.
     #[must_use]
     pub fn has_own_disk(&self, name: &str) -> bool {
-        is_mounted(&self.volume_path(name))
+        is_mounted(&self.path(name))
     }
 }
 
@@ -168,8 +168,8 @@ mod tests {
     use super::*;
 
     fn volume(root: &Path, name: &str) -> std::path::PathBuf {
-        fs::create_dir_all(root.join(name).join(CONTENT)).unwrap();
-        fs::write(root.join(name).join(CONTENT).join("file"), "x").unwrap();
+        fs::create_dir_all(root.join(name).join(CONTENT_DIR)).unwrap();
+        fs::write(root.join(name).join(CONTENT_DIR).join("file"), "x").unwrap();
         root.join(name)
     }
 
@@ -184,7 +184,7 @@ mod tests {
         fs::rename(root.path().join("data"), &renamed).unwrap();
         assert!(identity.check(&renamed).unwrap());
         assert!(!identity.check(&volume(root.path(), "copied")).unwrap());
-        fs::rename(renamed.join(CONTENT), root.path().join("away")).unwrap();
+        fs::rename(renamed.join(CONTENT_DIR), root.path().join("away")).unwrap();
         assert!(matches!(identity.check(&renamed), Err(DirectoryFault::Gone)));
         volume(root.path(), "renamed");
         assert!(matches!(identity.check(&renamed), Err(DirectoryFault::Replaced)));
@@ -195,9 +195,9 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let dir = volume(root.path(), "data");
         let none = None::<&str>;
-        mount(none, &dir.join(CONTENT), Some("tmpfs"), MsFlags::empty(), none).unwrap();
+        mount(none, &dir.join(CONTENT_DIR), Some("tmpfs"), MsFlags::empty(), none).unwrap();
         let identity = DirectoryIdentity::of(&dir);
-        umount2(&dir.join(CONTENT), MntFlags::MNT_DETACH).unwrap();
+        umount2(&dir.join(CONTENT_DIR), MntFlags::MNT_DETACH).unwrap();
         assert!(matches!(identity.unwrap().check(&dir), Err(DirectoryFault::Unmounted)));
     }
 }

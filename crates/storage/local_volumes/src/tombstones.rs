@@ -10,11 +10,10 @@ use std::path::PathBuf;
 
 use types::VolumeId;
 
-use super::VolumeStore;
-use crate::ContainerRuntime;
+use crate::VolumeStore;
 
 impl VolumeStore {
-    pub(super) fn add_tombstone(&self, id: &str) -> io::Result<()> {
+    pub(crate) fn add_tombstone(&self, id: &str) -> io::Result<()> {
         fs::create_dir_all(self.tombstones_dir())?;
         File::create(self.tombstones_dir().join(id))?;
         File::open(self.tombstones_dir())?.sync_all()
@@ -23,18 +22,16 @@ impl VolumeStore {
     fn tombstones_dir(&self) -> PathBuf {
         self.dir.join(".tombstones")
     }
-}
 
-impl ContainerRuntime {
     #[must_use]
-    pub fn volume_tombstones(&self) -> Vec<VolumeId> {
-        let files = fs::read_dir(self.inner.volumes.tombstones_dir()).into_iter().flatten();
+    pub fn tombstones(&self) -> Vec<VolumeId> {
+        let files = fs::read_dir(self.tombstones_dir()).into_iter().flatten();
         files.filter_map(|file| file.ok()?.file_name().to_str()?.parse().ok()).collect()
     }
 
     /// For a volume that has data again, or that the cluster has forgotten.
-    pub fn remove_volume_tombstone(&self, id: &str) -> io::Result<()> {
-        match fs::remove_file(self.inner.volumes.tombstones_dir().join(id)) {
+    pub fn remove_tombstone(&self, id: &str) -> io::Result<()> {
+        match fs::remove_file(self.tombstones_dir().join(id)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
         }

@@ -62,7 +62,7 @@ async fn follow(node: &Arc<Node>, slot: &Arc<Slot>, mut streams: mpsc::Receiver<
             source.release().await;
             if observe(node, slot).await.is_ok_and(|found| found.is_none()) {
                 let (runtime, id) = (node.runtime.clone(), slot.id.to_string());
-                let _ = blocking(move || runtime.remove_volume_tombstone(&id)).await;
+                let _ = blocking(move || runtime.volumes().remove_tombstone(&id)).await;
                 return;
             }
             let _ = tokio::time::timeout(2 * TICK, orders.changed()).await;

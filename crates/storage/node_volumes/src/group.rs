@@ -263,7 +263,7 @@ impl Part {
 /// For a volume without a directory: `true` if it had data, and no user has removed that.
 async fn lacks_data(duty: &Duty, volume: &Volume) -> io::Result<bool> {
     let is_removed =
-        |duty: &Duty| Ok(duty.node.runtime.volume_tombstones().contains(&duty.slot.id));
+        |duty: &Duty| Ok(duty.node.runtime.volumes().tombstones().contains(&duty.slot.id));
     Ok(volume.expects_data() && !duty.blocking(is_removed).await?)
 }
 
@@ -277,7 +277,7 @@ fn send(parts: &mut [Part]) -> Result<Vec<Round>, GroupError> {
         let runtime = &part.member.duty.node.runtime;
         let name = &part.volume.name;
         let (sender, own_writers) = source.get_or_insert_with(|| {
-            (Sender::new(runtime.volume_path(name)), runtime.volume_writers(name))
+            (Sender::new(runtime.volumes().path(name)), runtime.volume_writers(name))
         });
         part.greet(sender).map_err(|error| GroupError { member: Some(at), error })?;
         senders.push(sender);

@@ -35,7 +35,7 @@ impl Node {
 
     /// Where a copy's directory is built, next to its objects.
     pub(crate) fn built_dir(&self, id: VolumeId) -> PathBuf {
-        self.staged_dir(id).join(ContainerRuntime::VOLUME_CONTENT)
+        self.staged_dir(id).join(local_volumes::CONTENT_DIR)
     }
 
     /// Finds all data of the cluster's volumes on this node. It runs once, when the daemon starts.
@@ -47,7 +47,7 @@ impl Node {
             tracing::warn!(%error, "cannot finish the last sync of a group of volumes");
         }
         let copies = copies.iter().filter_map(|dir| Replica::peek(dir).ok()?);
-        let folders = self.runtime.volumes().into_iter().flatten();
+        let folders = self.runtime.volumes().list().into_iter().flatten();
         let folders = folders.filter_map(|volume| Some((volume.mark?.id, volume.name)));
         let found = |(id, name): (String, String)| {
             let id = id.parse().ok()?;
@@ -164,7 +164,7 @@ impl Duty {
     fn judge_move(&self, sender: Option<Sender>) -> Result<(Permit, Sender), String> {
         const UNKNOWN: &str = "was moved, and could not be compared afterwards";
         let mut sender = sender.ok_or(UNKNOWN)?;
-        if self.node.runtime.has_own_disk(&self.slot.name) {
+        if self.node.runtime.volumes().has_own_disk(&self.slot.name) {
             return Err("was moved, and has a disk of its own".into());
         }
         let is_verified = sender.is_proven();
@@ -179,15 +179,15 @@ impl Duty {
     /// Deletes a directory that has moved away. If the volume is replicated, its files become a
     /// copy instead, because this node may well be the next standby.
     fn recycle(&self, permit: Permit, sender: Sender) -> io::Result<()> {
-        let dir = self.node.runtime.volumes_dir().join(&self.slot.name);
+        let dir = self.node.runtime.volumes().dir().join(&self.slot.name);
         let Some(trash) = self.move_to_trash(permit, &dir)? else { return Ok(()) };
         if self.volume.policy().is_copied {
             let adopt = || {
                 let staged = self.scratch("recycled")?;
-                let content = trash.join(ContainerRuntime::VOLUME_CONTENT);
+                let content = trash.join(local_volumes::CONTENT_DIR);
                 let adopted = sender.into_copy(&content, &staged.join(COPY)).and_then(|()| {
                     // The directory must never come back after a crash and share these files.
-                    fs::File::open(self.node.runtime.volumes_dir())?.sync_all()?;
+                    fs::File::open(self.node.runtime.volumes().dir())?.sync_all()?;
                     fs::create_dir_all(self.node.copies_dir())?;
                     fs::rename(&staged, self.node.staged_dir(self.slot.id))?;
                     fs::File::open(self.node.copies_dir())?.sync_all()
@@ -228,7 +228,7 @@ impl Duty {
             return self.discard_copy(permit);
         };
         let staged = self.node.staged_dir(self.slot.id);
-        let kept = self.node.runtime.keep_folder(&staged, volume, &reason)?;
+        let kept = self.node.runtime.volumes().retain_dir(&staged, volume, &reason)?;
         self.forget_copy();
         tracing::warn!(volume = self.slot.name, kept, reason, "a copy is kept as a volume");
         self.unlink_objects(&kept)
@@ -281,15 +281,15 @@ impl Duty {
             let origin = retained::origin(&volume.name);
             origin == Some(&self.slot.name) && volume.kept.is_some() && volume.options.is_empty()
         };
-        let versions = runtime.volumes().into_iter().flatten().filter(is_version);
+        let versions = runtime.volumes().list().into_iter().flatten().filter(is_version);
         let mut names: Vec<String> = versions.map(|volume| volume.name).collect();
         names.sort();
-        names.iter().rev().take(RETAINED_MAX).map(|name| runtime.volume_path(name)).collect()
+        names.iter().rev().take(RETAINED_MAX).map(|name| runtime.volumes().path(name)).collect()
     }
 
     /// Removes the objects of a promoted copy, which are hard links to the volume's files.
     fn unlink_objects(&self, volume: &str) -> io::Result<()> {
-        remove(&self.node.runtime.volumes_dir().join(volume).join(COPY))
+        remove(&self.node.runtime.volumes().dir().join(volume).join(COPY))
     }
 
     fn discard_copy(&self, permit: Permit) -> io::Result<()> {

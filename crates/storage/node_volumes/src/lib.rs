@@ -134,12 +134,12 @@ impl Loops {
 impl Node {
     /// Contains a directory for each standby copy. A single rename turns that into a volume.
     fn copies_dir(&self) -> PathBuf {
-        self.runtime.volumes_dir().join(".copies")
+        self.runtime.volumes().dir().join(".copies")
     }
 
     /// For temporary files. It is emptied when the daemon starts.
     fn scratch_dir(&self) -> PathBuf {
-        self.runtime.volumes_dir().join(".scratch")
+        self.runtime.volumes().dir().join(".scratch")
     }
 }
 

@@ -19,7 +19,7 @@ use crate::slot::Slot;
 use crate::{Node, TICK, blocking, lock, now};
 
 pub(crate) async fn renew(node: Arc<Node>) {
-    let mut volumes = node.runtime.watch_volumes();
+    let mut volumes = node.runtime.volumes().subscribe();
     loop {
         let own = Arc::clone(&node);
         if let Err(error) = blocking(move || own.publish_all()).await {
@@ -37,7 +37,7 @@ pub(crate) async fn measure(node: Arc<Node>) {
         let began = Instant::now();
         lock(&node.sizes).retain(|name, _| all.iter().any(|one| one.name == *name));
         for LocalVolume { name, .. } in all.into_iter().filter(|one| !one.is_external) {
-            let size = node.runtime.volume_size(&name).await;
+            let size = node.runtime.volumes().size(&name).await;
             lock(&node.sizes).insert(name, size);
         }
         tokio::time::sleep((500 * began.elapsed()).clamp(2 * TICK, 3_600 * TICK)).await;
@@ -59,8 +59,8 @@ impl Node {
         let sizes = lock(&self.sizes);
         let mut health = self.check_directories();
         // Before and after the list: a volume may be made anew or removed meanwhile.
-        let mut removed = BTreeSet::from_iter(self.runtime.volume_tombstones());
-        let listed = match std::fs::read_dir(self.runtime.volumes_dir())
+        let mut removed = BTreeSet::from_iter(self.runtime.volumes().tombstones());
+        let listed = match std::fs::read_dir(self.runtime.volumes().dir())
             .and_then(|mut entries| entries.next().transpose())
             .map_err(DirectoryFault::from)
         {
@@ -68,7 +68,7 @@ impl Node {
                 health.unreadable = Some(fault.to_string());
                 Ok(Vec::new())
             }
-            _ => self.runtime.volumes().map_err(std::io::Error::other),
+            _ => self.runtime.volumes().list().map_err(std::io::Error::other),
         };
         let is_readable = health.unreadable.is_none();
         *lock(&self.health) = health;
@@ -80,7 +80,7 @@ impl Node {
             .map(|slot| slot.name.clone())
             .collect();
         all.retain(|volume| !failed.contains(&volume.name));
-        removed.extend(self.runtime.volume_tombstones());
+        removed.extend(self.runtime.volumes().tombstones());
         // A long list is cut, and the cluster's volumes must not seem to be missing.
         all.sort_by_key(|volume| volume.mark.is_none());
         let shown = |volume: runtime::Volume| LocalVolume {
@@ -92,7 +92,7 @@ impl Node {
         };
         let local = all.into_iter().filter(|volume| !volume.anonymous).map(shown).collect();
         let free_bytes =
-            if is_readable { replication::free_bytes(self.runtime.volumes_dir())? } else { 0 };
+            if is_readable { replication::free_bytes(self.runtime.volumes().dir())? } else { 0 };
         self.report.send_modify(|report| {
             let (replicas, removed) = (self.replicas(), removed.into_iter().collect());
             *report =

@@ -195,6 +195,7 @@ const TEST_LINES_MAX: usize = 140;
 const UNSAFE_ALLOWED: &[&str] = &[
     "crates/containers/runtime",
     "crates/containers/shim",
+    "crates/storage/local_volumes/src/tracker",
     "crates/network/datapath",
     "crates/network/tunnel",
 ];

@@ -11,6 +11,7 @@ use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
 use interfaces::runtime::{ContainerConfig, MountedDataFile, RuntimeError};
+use interfaces::runtime_errors::{blocking, io_failed, refused};
 use shim::files;
 use shim::oci::{Config, Resources};
 use tokio::sync::mpsc;
@@ -19,7 +20,6 @@ use types::VolumeOptions;
 use super::{Scratch, Snapshot};
 use crate::container::{Container, Phase};
 use crate::create::{build, make_dir, make_layer, with_hostname};
-use interfaces::runtime_errors::{blocking, io_failed, refused};
 use crate::image::init::{Lower, PathKind};
 use crate::record::ContainerRecord;
 use crate::spec::{MountPlan, Sources, inside, resolve_program};

@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use interfaces::runtime::{ContainerConfig, RuntimeError};
+use local_volumes::random_name;
 use tokio::sync::mpsc;
 
 use super::{StepConfig, StepEnd};
-use crate::create::{random_name, with_hostname};
+use crate::create::with_hostname;
 use crate::image::ImageConfig;
 use crate::spec::resolve_program;
 use crate::{ContainerRuntime, Limits};

@@ -6,18 +6,17 @@
 
 mod file;
 
-pub(crate) use self::file::parse;
-
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::{invalid, refused};
 use shim::oci::{Config, Hook, Mount};
 use types::{DeviceMapping, DeviceRequest, limits};
 
+pub(crate) use self::file::parse;
 use self::file::{CdiFile, Edits, Node};
-use interfaces::runtime_errors::{invalid, refused};
 use crate::spec::find_devices;
 
 /// All devices of this node that have a name, and what is wrong with files that gave none.

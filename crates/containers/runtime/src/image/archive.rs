@@ -10,6 +10,7 @@ use std::io::{self, BufReader, Read, Seek, SeekFrom, Take};
 use std::path::{Path, PathBuf};
 
 use interfaces::runtime::{ImageProgress, RuntimeError};
+use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
 use serde::Deserialize;
 
 use super::compression::{Compression, decompress};
@@ -21,7 +22,6 @@ use super::store::ImageStore;
 use super::store::layers::{LayerPosition, StoredLayer, places};
 use super::tape::{Kind, Source, Tape};
 use super::{DOCUMENT_BYTES_MAX, ImageConfig, StoredImage};
-use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
 
 /// Tells how far a load is.
 pub(crate) type Progress<'a> = dyn FnMut(ImageProgress) + 'a;

@@ -9,12 +9,12 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use futures::TryStreamExt;
 use interfaces::runtime::{BoxStream, RuntimeError};
+use interfaces::runtime_errors::{failed, invalid, refused};
 use reqwest::{Url, header};
 
 use super::reach::{Line, Way};
 use super::redirect::{self, Follow};
 use crate::ContainerRuntime;
-use interfaces::runtime_errors::{failed, invalid, refused};
 
 /// A client for a server, with this node's authorities and proxies. It follows no redirection, and
 /// each request needs a limit of time.

@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use interfaces::runtime::{RegistryAuth, RuntimeError};
+use interfaces::runtime_errors::refused;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, WWW_AUTHENTICATE};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use serde::Deserialize;
@@ -16,7 +17,6 @@ use serde::Deserialize;
 use super::reach::{Line, Way, is_wrong_way, read};
 use super::redirect::{self, Follow, SendError};
 use super::retry::{AskError, retry_after};
-use interfaces::runtime_errors::refused;
 
 /// The registry as it is spoken to.
 #[derive(Clone, Copy)]

@@ -5,6 +5,7 @@
 //! named.
 
 use interfaces::runtime::{RegistryAuth, RuntimeError};
+use interfaces::runtime_errors::refused;
 
 use super::ImageConfig;
 use super::login::{LoginError, check};
@@ -15,7 +16,6 @@ use super::reach::ways;
 use super::reference::parse_name;
 use super::session::Session;
 use crate::facts::RemoteImage;
-use interfaces::runtime_errors::refused;
 
 /// Returns the registry's descriptor of an image, without pulling the image.
 pub(crate) async fn look_up(

@@ -43,9 +43,8 @@ use std::path::PathBuf;
 
 use base::Timestamp;
 use interfaces::runtime::{ImageRecord, RuntimeError};
-use serde::{Deserialize, Serialize};
-
 use interfaces::runtime_errors::invalid;
+use serde::{Deserialize, Serialize};
 
 /// An image as it is stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

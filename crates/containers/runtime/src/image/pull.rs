@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use interfaces::runtime::{ImageProgress, PullItem, RegistryAuth, RuntimeError};
+use interfaces::runtime_errors::{blocking, refused};
 use tokio::sync::mpsc;
 use types::ImageName;
 
@@ -24,7 +25,6 @@ use super::store::ImageStore;
 use super::store::archives::RemoteBlob;
 use super::store::layers::{LayerPosition, SweepGuard, places};
 use super::{ImageConfig, StoredImage};
-use interfaces::runtime_errors::{blocking, refused};
 
 type Sender = mpsc::Sender<Result<PullItem, RuntimeError>>;
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt};
 use interfaces::runtime::{BoxStream, ImageProgress, RegistryAuth, RuntimeError};
+use interfaces::runtime_errors::{blocking, failed, invalid, io_failed};
 use serde_json::json;
 use tokio::sync::mpsc;
 use types::ImageName;
@@ -25,7 +26,6 @@ use super::store::archives::RemoteBlob;
 use super::store::{ImageStore, familiar};
 use super::{ImageConfig, StoredImage};
 use crate::ContainerRuntime;
-use interfaces::runtime_errors::{blocking, failed, invalid, io_failed};
 use crate::operate::receiver_stream;
 use crate::sweep::keep_layers;
 

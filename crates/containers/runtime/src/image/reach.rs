@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::refused;
 use ipnet::IpNet;
 use reqwest::redirect::Policy;
 use reqwest::{Client, NoProxy, Proxy, RequestBuilder, Response, StatusCode, Url};
@@ -17,7 +18,6 @@ use reqwest::{Client, NoProxy, Proxy, RequestBuilder, Response, StatusCode, Url}
 use super::login::ClientAuth;
 use super::redirect::{self, Follow, SendError};
 use super::trust::Trust;
-use interfaces::runtime_errors::refused;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Way {

@@ -5,9 +5,8 @@
 //! Invariant: a full identity is never taken for a name.
 
 use interfaces::runtime::RuntimeError;
-use types::ImageName;
-
 use interfaces::runtime_errors::invalid;
+use types::ImageName;
 
 /// Possible meaning of an image reference that a user has written: a name, or an ID that may be a
 /// name too.

@@ -4,6 +4,7 @@
 //! Invariant: a login goes to the registry that the term names, and to no other.
 
 use interfaces::runtime::{RegistryAuth, RuntimeError};
+use interfaces::runtime_errors::{failed, invalid, refused};
 use serde::{Deserialize, Serialize};
 
 use super::DOCUMENT_BYTES_MAX;
@@ -12,7 +13,6 @@ use super::lookup::{api_host, login_failed};
 use super::reach::{read, ways};
 use super::redirect;
 use crate::ContainerRuntime;
-use interfaces::runtime_errors::{failed, invalid, refused};
 
 /// One repository that was found, with the names of docker's API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,6 +18,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
 use interfaces::runtime::{RegistryAuth, RuntimeError};
+use interfaces::runtime_errors::{invalid, refused};
 use reqwest::header::{ACCEPT, RANGE};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use tokio::sync::mpsc;
@@ -30,7 +31,6 @@ use super::manifest::Descriptor;
 use super::reach::{STALL_LIMIT, Way, read, ways};
 use super::retry::{AskError, pause};
 use super::{DOCUMENT_BYTES_MAX, is_digest};
-use interfaces::runtime_errors::{invalid, refused};
 
 pub(super) struct Session {
     /// `index.docker.io`, `host:port`.

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::blocking;
 use tokio::sync::OwnedMutexGuard;
 
 use super::store::ImageStore;
 use super::store::layers::{LayerPosition, Loose, StoredLayer};
-use interfaces::runtime_errors::blocking;
 
 /// A layer that was downloaded, or need not be.
 #[derive(Debug)]

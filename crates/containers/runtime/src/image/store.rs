@@ -19,12 +19,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use types::ImageName;
 
 use super::StoredImage;
 use super::reference::{ReferenceMeaning, parse_wanted};
-use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
 
 /// All images and layers of one data directory.
 #[derive(Debug)]

@@ -9,13 +9,13 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use interfaces::runtime::{ContainerConfig, RuntimeError};
+use interfaces::runtime_errors::{invalid, refused};
 use shim::executor::os_text;
 use shim::oci::{Device, DeviceRule, Linux, Namespace, NamespaceKind};
 use types::{ContainerSpec, DeviceMapping, Privileges};
 
 use super::{MountPlan, SpecContext, limits};
 use crate::apparmor;
-use interfaces::runtime_errors::{invalid, refused};
 
 /// Privilege settings that a service has for its containers.
 pub(crate) struct Confinement {

@@ -7,12 +7,12 @@
 use std::os::unix::fs::MetadataExt;
 
 use interfaces::runtime::{ContainerConfig, RuntimeError};
+use interfaces::runtime_errors::refused;
 use shim::executor::os_text;
 use shim::oci::{BlockIo, Cpu, DeviceRate, DeviceWeight, Memory, Pids, Resources, Rlimit};
 use types::Ulimit;
 
 use crate::HostFeatures;
-use interfaces::runtime_errors::refused;
 
 /// Limits of a standalone container, with docker's names and units. Zero is not set.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -7,13 +7,13 @@
 use std::path::{Component, Path, PathBuf};
 
 use interfaces::runtime::{ContainerConfig, RuntimeError};
+use interfaces::runtime_errors::{invalid, io_failed, refused};
 use shim::data_files;
 use shim::launch::{ImageUse, SharedSource, VolumeUse};
 use shim::oci::Mount as OciMount;
 use types::{BindOptions, FileReference, Mount, MountKind, TmpfsOptions, VolumeOptions};
 
 use super::dockers::stand_in;
-use interfaces::runtime_errors::{invalid, io_failed, refused};
 use crate::{hostfiles, kernel};
 
 /// Where volumes and images of this node are.

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError};
 
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::{io_failed, refused};
 use shim::files;
 use shim::launch::Launch;
 use shim::oci::{Config, ConsoleSize, Namespace, NamespaceKind, Resources};
@@ -19,7 +20,6 @@ use types::container_id_of;
 use super::{HeldSources, INIT_LAYER, StandaloneConfig, program};
 use crate::container::Container;
 use crate::create::{build, make_dir};
-use interfaces::runtime_errors::{io_failed, refused};
 use crate::operate::SHIM_END_LIMIT;
 use crate::record::{ContainerRecord, Owner, Standalone};
 use crate::spec::{MountPlan, Sources};

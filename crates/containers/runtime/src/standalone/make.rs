@@ -11,6 +11,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
 use shim::files;
 use shim::launch::{Launch, More};
 use shim::oci::{Config, Process, Root};
@@ -19,7 +20,6 @@ use types::{MountKind, container_id_of};
 use super::{HeldSources, INIT_LAYER, StandaloneConfig, program};
 use crate::Inner;
 use crate::create::{check_id, make_layer, new_record};
-use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
 use crate::image::init::{Lower, PathKind};
 use crate::image::{ImageConfig, StoredImage};
 use crate::record::{ContainerRecord, Owner, RECORD, SETTINGS, STANDALONE_FORMAT, Standalone};

@@ -15,7 +15,7 @@ impl ContainerRuntime {
     /// Blocks.
     #[must_use]
     pub fn volumes_inside(&self, name: &str) -> Vec<(String, PathBuf)> {
-        let own = self.volume_path(name);
+        let own = self.volumes().path(name);
         let mut found = Vec::new();
         for container in self.with_volume(name) {
             let record = &container.record;

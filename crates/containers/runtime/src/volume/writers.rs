@@ -6,24 +6,23 @@
 //! has begun or ended during it.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use ::replication::{Changes, Touched, Writers};
 use base::Millis;
+use local_volumes::{Watch, mapped_files};
 use nix::time::{ClockId, clock_gettime};
 use shim::proto::{Decoder, Report, Request};
 use tokio::sync::OwnedMutexGuard;
 
 use crate::ContainerRuntime;
 use crate::container::{Container, Phase};
-use crate::tracker::{Tracker, Watch, mapped_files};
 
 /// The writers of one volume, for one reader. All calls block.
 #[derive(Debug)]
@@ -59,7 +58,7 @@ impl ContainerRuntime {
     /// Begins to track the writes to a volume. Blocks.
     #[must_use]
     pub fn volume_writers(&self, name: &str) -> VolumeWriters {
-        let device = self.volume_device(name).ok();
+        let device = self.volumes().device(name).ok();
         VolumeWriters {
             runtime: self.clone(),
             name: name.to_owned(),
@@ -74,22 +73,8 @@ impl ContainerRuntime {
         }
     }
 
-    fn volume_device(&self, name: &str) -> io::Result<u64> {
-        Ok(fs::metadata(self.volume_path(name))?.dev())
-    }
-
     fn watch_volume(&self, name: &str) -> io::Result<Watch> {
-        let folder = self.volume_path(name);
-        let start = || Tracker::start(&folder, &self.inner.options.instance_id);
-        if self.volume_device(name)? != fs::metadata(self.volumes_dir())?.dev() {
-            // The volume has a disk of its own.
-            return start()?.watch(&folder);
-        }
-        let shared = &self.inner.volumes.tracker;
-        let mut shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
-        let tracker = shared.upgrade().map_or_else(start, Ok)?;
-        *shared = Arc::downgrade(&tracker);
-        tracker.watch(&folder)
+        self.inner.volumes.track_writes(name, &self.inner.options.instance_id)
     }
 
     /// In the order of their IDs, so that two freezes wait for their turns in the same order.
@@ -165,7 +150,7 @@ impl VolumeWriters {
 
     /// Returns the directory's device, and starts a new watch if a mount has changed it.
     fn follow_device(&mut self) -> io::Result<u64> {
-        let device = self.runtime.volume_device(&self.name)?;
+        let device = self.runtime.volumes().device(&self.name)?;
         if self.device.replace(device) != Some(device) {
             self.watch = self.runtime.watch_volume(&self.name);
         }
@@ -238,7 +223,7 @@ impl Writers for VolumeWriters {
 
     fn touched(&mut self, _member: usize) -> Touched {
         match (self.follow_device(), &self.watch) {
-            (Ok(_), Ok(watch)) => watch.take_touched(&self.runtime.volume_path(&self.name)),
+            (Ok(_), Ok(watch)) => watch.take_touched(&self.runtime.volumes().path(&self.name)),
             _ => Touched::Untracked,
         }
     }

@@ -324,10 +324,10 @@ async fn volumes_are_filled() {
     };
     let filled = "of the image\n750 1000:1001\n";
     assert_eq!(host.run(&of("own", script, Vec::new())).await.1, filled);
-    let volumes = host.runtime.volumes().unwrap();
+    let volumes = host.runtime.volumes().list().unwrap();
     assert_eq!(volumes.len(), 1, "the image's own volume: {volumes:?}");
     host.runtime.remove("own").await.unwrap();
-    assert!(host.runtime.volumes().unwrap().is_empty(), "which goes with its container");
+    assert!(host.runtime.volumes().list().unwrap().is_empty(), "which goes with its container");
 
     let named = || vec![mount(MountKind::Volume, "kept", "/srv")];
     let write = format!("{script}; echo changed > /srv/seed");
@@ -338,7 +338,7 @@ async fn volumes_are_filled() {
     let bare = Mount { volume: Some(options), ..mount(MountKind::Volume, "bare", "/srv") };
     assert_eq!(host.run(&of("bare", "ls /srv | wc -l", vec![bare])).await.1.trim(), "0");
 
-    let path = host.runtime.volume_path("kept");
+    let path = host.runtime.volumes().path("kept");
     std::fs::create_dir(path.join("sub")).unwrap();
     std::fs::write(path.join("sub/deep"), "below\n").unwrap();
     let options = VolumeOptions { subpath: "sub".into(), ..VolumeOptions::default() };
@@ -378,13 +378,17 @@ async fn volumes_with_options() {
         let config = with(shell(name, script), |c| c.spec.mounts = vec![wanted]);
         assert_eq!(host.run(&config).await.1, expected);
         host.runtime.remove(name).await.unwrap();
-        host.runtime.remove_volume(name, types::last_copy::Permit::named_by_user()).await.unwrap();
+        host.runtime
+            .volumes()
+            .remove(name, types::last_copy::Permit::named_by_user())
+            .await
+            .unwrap();
     }
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
     assert!(!mounts.contains(host.dir.path().to_str().unwrap()), "it is mounted no more");
     let mut wrong = Volume::default();
     wrong.options.insert("size".into(), "5".into());
-    let error = host.runtime.create_volume("wrong", wrong).await.unwrap_err().to_string();
+    let error = host.runtime.volumes().create("wrong", wrong).await.unwrap_err().to_string();
     assert!(error.contains("invalid option: \"size\""), "{error}");
 }
 

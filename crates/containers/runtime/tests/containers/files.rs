@@ -154,8 +154,8 @@ async fn ended_ones_keep_their_volumes() {
         ..Mount::default()
     };
     let (outside, volume) = (outside.to_str().unwrap(), MountKind::Volume);
-    host.runtime.create_volume("deep", runtime::Volume::default()).await.unwrap();
-    std::fs::create_dir_all(host.runtime.volume_path("deep").join("in/side")).unwrap();
+    host.runtime.volumes().create("deep", runtime::Volume::default()).await.unwrap();
+    std::fs::create_dir_all(host.runtime.volumes().path("deep").join("in/side")).unwrap();
     let script = "echo db >/srv/data/db; mkdir /srv/data/d; echo 1 >/srv/data/d/x; \
                   echo 2 >/srv/deep/y; echo own >/srv/own";
     let config = with(shell("a", script), |c| {

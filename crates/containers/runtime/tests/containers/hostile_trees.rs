@@ -59,7 +59,7 @@ async fn deep_trees() {
     for dir in ["tmp", "data"] {
         nest(Path::new(&format!("/proc/{pid}/root/{dir}")), &"d".repeat(100), 50);
     }
-    assert_eq!((runtime.layer_size("a").await, runtime.volume_size("data").await), (5, 5));
+    assert_eq!((runtime.layer_size("a").await, runtime.volumes().size("data").await), (5, 5));
     let errors = [
         runtime.changes("a").await.err(),
         runtime.export("a").await.err(),
@@ -72,8 +72,8 @@ async fn deep_trees() {
     }
     host.stop("a", 0).await;
     runtime.remove("a").await.unwrap();
-    runtime.remove_volume("data", types::last_copy::Permit::named_by_user()).await.unwrap();
-    assert!(!upper.exists() && !runtime.volume_path("data").exists());
+    runtime.volumes().remove("data", types::last_copy::Permit::named_by_user()).await.unwrap();
+    assert!(!upper.exists() && !runtime.volumes().path("data").exists());
     trash_is_emptied(&host).await;
 }
 

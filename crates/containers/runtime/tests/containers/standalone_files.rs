@@ -54,7 +54,7 @@ async fn copies_reach_a_stopped_one() {
                 vec![volume("data", "/data"), Mount { read_only: true, ..volume("fixed", "/etc") }];
         })
         .await;
-    assert!(host.runtime.volume_path("fixed").join("passwd").exists(), "filled when it is made");
+    assert!(host.runtime.volumes().path("fixed").join("passwd").exists(), "filled when it is made");
     let copy =
         |path, text| host.runtime.copy_in("a", path, true, pieces(archive(&[(FILE, "f", text)])));
     for (run, text) in [(1, "one "), (2, "two ")] {
@@ -66,7 +66,7 @@ async fn copies_reach_a_stopped_one() {
     let error = copy("/etc", "").await.unwrap_err().to_string();
     assert!(error.ends_with("mounted volume is marked read-only"), "{error}");
     host.runtime.remove("a").await.unwrap();
-    assert_eq!(std::fs::read(host.runtime.volume_path("data").join("f")).unwrap(), b"two ");
+    assert_eq!(std::fs::read(host.runtime.volumes().path("data").join("f")).unwrap(), b"two ");
 }
 
 async fn starts_wait_for_a_copy() {

@@ -144,7 +144,8 @@ async fn rounds_see_all_ways(kind: &str) {
     config.spec.privileges = serde_json::from_str(r#"{"Seccomp":{"Mode":"unconfined"}}"#).unwrap();
     host.start(&config).await.unwrap();
     eventually("all ways", async || host.output("a").await.contains("anew")).await;
-    let (writers, folder) = (host.runtime.volume_writers("data"), host.runtime.volume_path("data"));
+    let (writers, folder) =
+        (host.runtime.volume_writers("data"), host.runtime.volumes().path("data"));
     let is_tracked = kind != "tmpfs";
     assert_eq!(writers.untracked().is_none(), is_tracked, "{:?}", writers.untracked());
     let (mut scanner, mut copy) = (Scanner::new(folder.clone()), BTreeMap::<u64, Vec<u8>>::new());
@@ -191,7 +192,7 @@ async fn tracker_is_precise(kind: &str) {
         return testkit::skip(format!("this machine cannot make and mount {kind}"));
     };
     host.run(&with_volume(shell("a", "true"))).await;
-    let folder = host.runtime.volume_path("data");
+    let folder = host.runtime.volumes().path("data");
     let run = |script: &str| {
         let status = Command::new("sh").args(["-ec", script]).current_dir(&folder).status();
         assert!(status.unwrap().success(), "{script}");

@@ -10,10 +10,10 @@ use std::path::Path;
 
 use nix::sys::stat::{SFlag, makedev};
 use nix::unistd::{UnlinkatFlags, symlinkat, unlinkat};
+use safefs::Root;
 
 use super::{Failure, NOT_STARTED};
 use crate::oci::{Config, Device};
-use safefs::Root;
 
 pub(super) fn make(root: &Root, config: &Config) -> Result<(), Failure> {
     let standard = STANDARD.iter().map(|(name, major, minor)| Device {

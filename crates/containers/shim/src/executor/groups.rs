@@ -11,12 +11,12 @@ use std::path::{Path, PathBuf};
 use nix::fcntl::OFlag;
 use nix::mount::{MsFlags, mount};
 use nix::unistd::symlinkat;
-
+use safefs::Root;
 use safefs::mount::MountOptions;
+
 use super::root::path_of;
 use crate::cgroup::Cgroups;
 use crate::oci::{Config, Mount, NamespaceKind};
-use safefs::Root;
 
 const NONE: Option<&str> = None;
 

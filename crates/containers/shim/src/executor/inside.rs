@@ -11,12 +11,12 @@ use std::os::fd::AsRawFd;
 
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::unistd::{sethostname, setsid};
+use safefs::Root;
 
 use super::channel::Channel;
 use super::hooks::{self, Moment};
 use super::{Failure, Job, privileges, program, reaper, root, sysctl, terminal};
 use crate::oci::{Config, NamespaceKind};
-use safefs::Root;
 use crate::sys;
 
 /// Ends this process, by executing the program or with a word of why not.

@@ -33,12 +33,11 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::waitpid;
 use nix::unistd::Pid;
 
+use self::channel::{Channel, News};
 pub(crate) use self::hooks::{Moment, run as run_hooks};
 pub(crate) use self::mounts::make as make_mount;
 pub(crate) use self::root::path_of;
 pub(crate) use self::terminal::resize;
-
-use self::channel::{Channel, News};
 use crate::cgroup::Cgroups;
 use crate::oci::{Config, NamespaceKind};
 use crate::sys;
@@ -92,7 +91,6 @@ impl Failure {
         }
     }
 }
-
 
 /// Docker's code for a container that could not be started.
 pub const NOT_STARTED: i32 = 128;

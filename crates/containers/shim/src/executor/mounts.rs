@@ -11,12 +11,12 @@ use std::path::Path;
 
 use nix::fcntl::OFlag;
 use nix::mount::{MsFlags, mount};
+use safefs::Root;
+use safefs::mount::MountOptions;
 
 use super::groups;
-use safefs::mount::MountOptions;
 use super::root::{flags_of, path_of};
 use crate::oci::{Config, Mount};
-use safefs::Root;
 use crate::sys;
 
 const NONE: Option<&str> = None;

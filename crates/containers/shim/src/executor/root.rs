@@ -14,11 +14,11 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{fstat, makedev};
 use nix::sys::statvfs::{FsFlags, fstatvfs};
 use nix::unistd::{chdir, pivot_root};
-
+use safefs::Root;
 use safefs::mount::{MountOptions, propagation};
+
 use super::{Failure, NOT_STARTED, devices, mounts};
 use crate::oci::Config;
-use safefs::Root;
 
 const NONE: Option<&str> = None;
 

@@ -12,12 +12,12 @@ use nix::mount::{MsFlags, mount};
 use nix::sys::stat::fstat;
 use nix::sys::statfs::{DEVPTS_SUPER_MAGIC, fstatfs};
 use nix::unistd::{Uid, fchown};
+use safefs::Root;
 
 use super::Failure;
 use super::channel::Channel;
 use super::root::path_of;
 use crate::oci::Process;
-use safefs::Root;
 use crate::sys::{check, duplicate_onto};
 
 /// Makes it this session's terminal and hands out the other end; `console`: as `/dev/console` too.

@@ -113,7 +113,7 @@ impl Drop for Ring {
 
 /// Inodes of a process's shared writable maps. Without `device` of all file systems: btrfs names
 /// another one here than to stat(2).
-pub(crate) fn mapped_files(pid: i32, device: Option<u64>) -> Vec<u64> {
+pub fn mapped_files(pid: i32, device: Option<u64>) -> Vec<u64> {
     let inode = |line: &str| {
         let mut words = line.split_ascii_whitespace();
         words.nth(1).filter(|access| access.ends_with('s') && access.contains('w'))?;

@@ -4,6 +4,8 @@
 //! Does not know: volumes; which inode is which file.
 //! Invariant: a reader gets every write since its last turn, or is told that they are not known.
 
+#![allow(unsafe_code)]
+
 mod direct;
 mod events;
 mod maps;
@@ -19,13 +21,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 
-use ::replication::{Changes, Touched};
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::statfs::statfs;
+use replication::{Changes, Touched};
 
 use self::direct::DirectWrites;
 use self::maps::Ring;
-pub(crate) use self::maps::mapped_files;
+pub use self::maps::mapped_files;
 use self::names::Names;
 use self::trace::Trace;
 
@@ -37,7 +39,7 @@ pub(crate) struct Tracker {
 
 /// One reader.
 #[derive(Debug)]
-pub(crate) struct Watch {
+pub struct Watch {
     tracker: Arc<Tracker>,
     number: u64,
 }
@@ -138,7 +140,7 @@ impl Drop for Tracker {
 
 impl Watch {
     /// The changes since the last call; at the first they are not known.
-    pub(crate) fn take(&self) -> Changes {
+    pub fn take(&self) -> Changes {
         let shared = &self.tracker.shared;
         let is_tracked = shared.trace.is_on()
             && std::fs::read_to_string(ONLINE).is_ok_and(|now| now == shared.processors);
@@ -155,7 +157,7 @@ impl Watch {
     }
 
     /// The names and inodes that have changed since the last call; at the first they are not known.
-    pub(crate) fn take_touched(&self, folder: &Path) -> Touched {
+    pub fn take_touched(&self, folder: &Path) -> Touched {
         let shared = &self.tracker.shared;
         let start = || {
             let failed = |error: &io::Error| {

@@ -73,7 +73,7 @@ impl Work {
             lock(&member.findings).data_created = Some(created);
             return Err(io::Error::other("the volume was created again since its last backup"));
         }
-        if Path::new(&target).starts_with(member.duty.node.runtime.volumes_dir().join(name)) {
+        if Path::new(&target).starts_with(member.duty.node.runtime.volumes().dir().join(name)) {
             return Err(io::Error::other(format!("{BACKUP}: name a folder outside the volume")));
         }
         let repository = open_for(&member.order, Access::Write, self.job.accepts_repository)?;
@@ -123,7 +123,7 @@ impl Ready<'_> {
         Source {
             repository: &self.repository,
             volume: &volume.name,
-            directory: self.member.duty.node.runtime.volume_path(&volume.name),
+            directory: self.member.duty.node.runtime.volumes().path(&volume.name),
             group: others.map(str::to_owned).collect(),
             created_ms: self.created.0,
             is_after_empty_start: self.is_after_empty_start,
@@ -167,7 +167,7 @@ impl Member {
     /// Refuses a directory that is not the volume's own, such as a mount point without its disk.
     fn check_directory(&self) -> io::Result<()> {
         let node = &self.duty.node;
-        match node.runtime.check_volume_directory(self.name()) {
+        match node.runtime.volumes().check_directory(self.name()) {
             Err(fault) if node.is_failure(&self.duty.slot, &fault) => {
                 Err(io::Error::other(fault.to_string()))
             }

@@ -60,7 +60,7 @@ impl Work {
                 ));
             };
             let staged = self.pending_dir().join(member.order.volume.id.to_string());
-            let had_disk = member.duty.node.runtime.has_own_disk(name);
+            let had_disk = member.duty.node.runtime.volumes().has_own_disk(name);
             let kept = self.swap(member, &staged, source)?;
             let mut message = describe(name, source, kept.as_deref()) + notes;
             if had_disk {
@@ -103,7 +103,7 @@ impl Work {
         let mut replaced = Vec::new();
         let mut results = Results::new();
         for (member, kept) in sources {
-            let swapped = self.swap(member, &node.runtime.volumes_dir().join(kept), kept);
+            let swapped = self.swap(member, &node.runtime.volumes().dir().join(kept), kept);
             let before = swapped.inspect_err(|_| self.undo(&replaced))?;
             results.push(Ok(describe(member.name(), kept, before.as_deref())));
             replaced.push((member, before));
@@ -155,7 +155,7 @@ impl Work {
                 Some(kept) => member.duty.own_folder().and_then(|volume| {
                     let mut volume = volume.ok_or(io::ErrorKind::NotFound)?;
                     volume.mark = member.present_mark();
-                    runtime.replace_volume(&runtime.volumes_dir().join(kept), volume, reason)
+                    runtime.replace_volume(&runtime.volumes().dir().join(kept), volume, reason)
                 }),
                 None => continue,
             };
@@ -178,7 +178,8 @@ impl Work {
             .duty
             .node
             .runtime
-            .volumes_dir()
+            .volumes()
+            .dir()
             .join(".restores")
             .join(first.order.volume.id.to_string())
     }

@@ -75,7 +75,7 @@ impl Work {
         }
         let fetched = self.fetch(at)?.pop().flatten();
         let Fetched { source, notes } = fetched.ok_or(io::ErrorKind::NotFound)?;
-        node.runtime.add_volume(&self.staged(self.first()), new_volume(name))?;
+        node.runtime.volumes().add(&self.staged(self.first()), new_volume(name))?;
         Ok(format!("{name} has the data of {source}{notes}"))
     }
 
@@ -111,7 +111,7 @@ impl Work {
     }
 
     fn content(&self, member: &Member) -> PathBuf {
-        self.staged(member).join(ContainerRuntime::VOLUME_CONTENT)
+        self.staged(member).join(local_volumes::CONTENT_DIR)
     }
 
     /// `None` for a member that was not in the group at that moment, and keeps its data.

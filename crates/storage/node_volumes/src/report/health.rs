@@ -79,9 +79,9 @@ impl Node {
         if is_changing || !is_primary && !has_directory {
             return None;
         }
-        let mut checked = self.runtime.check_volume_directory(&slot.name).map(drop);
+        let mut checked = self.runtime.volumes().check_directory(&slot.name).map(drop);
         if checked.is_ok() && volume.as_ref().is_some_and(Volume::expects_data) {
-            checked = self.runtime.check_volume_writable(&slot.name);
+            checked = self.runtime.volumes().check_writable(&slot.name);
         }
         if volume.is_some() && !is_primary {
             // Read after the check, in case the directory was given up in between.
@@ -102,7 +102,7 @@ impl Node {
             DirectoryFault::Failing(_) => Directory::Failing,
             DirectoryFault::Replaced => Directory::Replaced,
             DirectoryFault::Gone | DirectoryFault::NoRecord
-                if self.runtime.volume_tombstones().contains(&slot.id) =>
+                if self.runtime.volumes().tombstones().contains(&slot.id) =>
             {
                 Directory::Removed
             }

@@ -68,9 +68,9 @@ pub(crate) async fn disk_usage(server: Server, request: ApiRequest) -> Answer {
 
 async fn volumes(node: &Node) -> Result<(Vec<Value>, Usage), Fault> {
     let (mut all, mut usage) = (Vec::new(), Usage::default());
-    for volume in node.runtime.volumes().map_err(|error| fault(&error))? {
+    for volume in node.runtime.volumes().list().map_err(|error| fault(&error))? {
         let is_used = node.runtime.is_volume_used(&volume.name);
-        let size = node.runtime.volume_size(&volume.name).await;
+        let size = node.runtime.volumes().size(&volume.name).await;
         let mut shown = volumes::shown(node, &volume);
         shown["UsageData"] = json!({ "RefCount": u8::from(is_used), "Size": size });
         all.push(shown);

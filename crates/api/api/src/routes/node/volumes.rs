@@ -24,7 +24,7 @@ pub(crate) fn shown(node: &Node, volume: &Volume) -> Value {
         "Driver": "local",
         // Never Docker's `null`, which the `shoal` of earlier releases does not read.
         "Labels": volume.labels,
-        "Mountpoint": node.runtime.volume_path(&volume.name),
+        "Mountpoint": node.runtime.volumes().path(&volume.name),
         "Name": volume.name,
         "Options": if volume.options.is_empty() { Value::Null } else { json!(volume.options) },
         "Scope": "local",
@@ -40,14 +40,14 @@ pub(crate) async fn list(node: Arc<Node>, request: ApiRequest) -> Answer {
             && filters.labels("label", &volume.labels)
             && dangling.is_none_or(|wanted| wanted != node.runtime.is_volume_used(&volume.name))
     };
-    let all = node.runtime.volumes().map_err(|error| fault(&error))?;
+    let all = node.runtime.volumes().list().map_err(|error| fault(&error))?;
     let volumes: Vec<Value> = all.iter().filter(listed).map(|one| shown(&node, one)).collect();
     Ok(docker_api::json(&json!({ "Volumes": volumes, "Warnings": null })))
 }
 
 fn find(node: &Node, name: &str) -> Result<Volume, Fault> {
     let missing = || Fault::new(ErrorCode::NotFound, format!("get {name}: no such volume"));
-    node.runtime.volume(name).map_err(|error| fault(&error))?.ok_or_else(missing)
+    node.runtime.volumes().find(name).map_err(|error| fault(&error))?.ok_or_else(missing)
 }
 
 pub(crate) async fn get(node: Arc<Node>, request: ApiRequest) -> Answer {
@@ -81,7 +81,7 @@ pub(crate) async fn create(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     check_policy(&node, &wanted)?;
     let mut volume = Volume::default();
     (volume.options, volume.labels) = (wanted.driver_opts, wanted.labels);
-    let made = node.runtime.create_volume(&wanted.name, volume).await;
+    let made = node.runtime.volumes().create(&wanted.name, volume).await;
     let made = made.map_err(|error| fault(&error))?;
     about(&request, &made.name);
     Ok(docker_api::created(&shown(&node, &made)))
@@ -118,7 +118,8 @@ pub(crate) async fn remove(node: Arc<Node>, request: ApiRequest) -> Answer {
         return Err(Fault::new(ErrorCode::Conflict, message));
     }
     node.runtime
-        .remove_volume(name, Permit::named_by_user())
+        .volumes()
+        .remove(name, Permit::named_by_user())
         .await
         .map_err(|error| fault(&error))?;
     Ok(docker_api::no_content())
@@ -130,7 +131,7 @@ pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> Answer {
     let filters = request.query.filters(PRUNE_FILTERS)?;
     let all = filters.flag("all")?.unwrap_or(false) || request.version() < (1, 42);
     let (mut removed, mut bytes) = (Vec::new(), 0);
-    for volume in node.runtime.volumes().map_err(|error| fault(&error))? {
+    for volume in node.runtime.volumes().list().map_err(|error| fault(&error))? {
         // While no manager is connected, any volume of the cluster may belong to a service.
         let is_unknown = node
             .status
@@ -144,9 +145,10 @@ pub(crate) async fn prune(node: Arc<Node>, request: ApiRequest) -> Answer {
             && filters.labels("label", &volume.labels)
             && (filters.values("label!").is_empty() || !filters.labels("label!", &volume.labels));
         if wanted && !node.runtime.is_volume_used(&volume.name) {
-            let size = node.runtime.volume_size(&volume.name).await;
+            let size = node.runtime.volumes().size(&volume.name).await;
             node.runtime
-                .remove_volume(&volume.name, permit)
+                .volumes()
+                .remove(&volume.name, permit)
                 .await
                 .map_err(|error| fault(&error))?;
             removed.push(volume.name);

@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::refused;
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use reqwest::{Body, Response, StatusCode, Url};
 use tokio::sync::watch;
 
 use super::Session;
 use super::auth::Purpose;
-use interfaces::runtime_errors::refused;
 use crate::image::reach::{Line, STALL_LIMIT, Way};
 use crate::image::redirect::{SendError, location};
 use crate::image::retry::AskError;

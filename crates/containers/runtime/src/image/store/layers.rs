@@ -13,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError};
 
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::{io_failed, refused};
 use tokio::sync::OwnedMutexGuard;
 
 use super::{FILES_DIR, ImageStore, make_dir_mode, remove_any};
-use interfaces::runtime_errors::{io_failed, refused};
 use crate::image::digest::{Measure, digest_of};
 use crate::image::room::free_bytes;
 use crate::image::settle::settle;

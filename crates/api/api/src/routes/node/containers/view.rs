@@ -195,7 +195,7 @@ pub(super) fn endpoint(asked: &EndpointSettings, live: Option<&EndpointFacts>) -
 fn mount_facts(node: &Node, MountPoint { mount, .. }: &MountPoint) -> MountFacts {
     let (name, source) = match mount.kind {
         MountKind::Volume => {
-            (mount.source.clone(), node.runtime.volume_path(&mount.source).display().to_string())
+            (mount.source.clone(), node.runtime.volumes().path(&mount.source).display().to_string())
         }
         MountKind::Image => (mount.source.clone(), String::new()),
         MountKind::Bind | MountKind::Tmpfs => (String::new(), mount.source.clone()),

@@ -1,0 +1,17 @@
+//! Stores the volumes of one node, in the `volumes` directory of the data directory.
+//!
+//! [`VolumeStore`] creates, mounts, replaces and removes volumes, and tracks writes to them for
+//! replication and backups. It knows nothing about containers: the container runtime makes sure
+//! that a volume is not in use before it is removed or replaced.
+
+mod exchange;
+mod identity;
+mod mount;
+mod store;
+mod tombstones;
+mod tracker;
+
+pub use crate::exchange::IdleCheck;
+pub use crate::identity::{DirectoryFault, DirectoryIdentity};
+pub use crate::store::{CONTENT_DIR, Volume, VolumeEvent, VolumeMark, VolumeStore, random_name};
+pub use crate::tracker::{Watch, mapped_files};

@@ -1,0 +1,165 @@
+//! Mounts the file system that a volume's `type`, `device` and `o` options name.
+//!
+//! The options are those of Docker's `local` driver. A volume without them is a plain directory.
+
+use std::collections::BTreeMap;
+use std::net::ToSocketAddrs;
+use std::path::Path;
+use std::{fs, io};
+
+use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::{invalid, io_failed, refused};
+use safefs::mount::{mount_at, propagation};
+
+use crate::{Volume, VolumeStore};
+
+impl VolumeStore {
+    /// Mounts what its options name, unless it is mounted.
+    pub fn mount(&self, volume: &Volume) -> Result<(), RuntimeError> {
+        if volume.options.is_empty() {
+            return Ok(());
+        }
+        let _turn = self.turn();
+        let path = self.path(&volume.name);
+        if is_mounted(&path) {
+            return Ok(());
+        }
+        let option = |name: &str| volume.options.get(name).map_or("", String::as_str);
+        let (kind, device) = (option("type"), option("device"));
+        let words: Vec<String> =
+            option("o").split(',').filter(|word| !word.is_empty()).map(str::to_owned).collect();
+        let words = with_addresses(kind, device, words)
+            .map_err(io_failed("find a server's address", &path))?;
+        mount_all(&path, kind, device, &words).map_err(|error| {
+            let problem =
+                format!("volume {}: {device} on {}: {error}", volume.name, path.display());
+            refused("mount a volume", problem)
+        })
+    }
+
+    /// Mounts those of these volumes that need it.
+    pub fn mount_named(&self, names: &[String]) -> Result<(), RuntimeError> {
+        names.iter().try_for_each(|name| self.find(name)?.map_or(Ok(()), |one| self.mount(&one)))
+    }
+
+    /// Takes back such a mount; nobody has the volume any more. A disk that a user has mounted on
+    /// a plain volume stays, or the next container would start with the empty mount point.
+    pub fn unmount(&self, name: &str) {
+        if self.find(name).is_ok_and(|found| found.is_some_and(|one| !one.options.is_empty())) {
+            self.detach(name);
+        }
+    }
+
+    pub(crate) fn detach(&self, name: &str) {
+        let path = self.path(name);
+        if is_mounted(&path)
+            && let Err(error) = nix::mount::umount2(&path, nix::mount::MntFlags::MNT_DETACH)
+        {
+            tracing::warn!(volume = name, %error, "a volume stays mounted");
+        }
+    }
+}
+
+pub(crate) fn check_options(options: &BTreeMap<String, String>) -> Result<(), RuntimeError> {
+    if let Some(key) = options.keys().find(|key| !["type", "device", "o"].contains(&key.as_str())) {
+        return Err(invalid("--opt", format!("invalid option: \"{key}\"")));
+    }
+    if !options.is_empty() && !options.contains_key("device") {
+        return Err(invalid("--opt", "missing device in volume options"));
+    }
+    if !options.is_empty() && !options.contains_key("type") {
+        return Err(invalid("--opt", "missing type in volume options: nfs, cifs, tmpfs or none"));
+    }
+    Ok(())
+}
+
+/// The kernel's file systems of the network take addresses only. Of CIFS the name may stand in the
+/// device alone, as docker takes it (moby, `daemon/volume/local/local_unix.go`, `getMountOptions`).
+fn with_addresses(kind: &str, device: &str, words: Vec<String>) -> io::Result<Vec<String>> {
+    let is_cifs = matches!(kind, "cifs" | "smb3");
+    let names_server = |word: &String| word.starts_with("addr=") || word.starts_with("ip=");
+    let mut all = words.into_iter().map(with_address).collect::<io::Result<Vec<String>>>()?;
+    if is_cifs && !all.iter().any(names_server) {
+        let server = device.trim_start_matches(['/', '\\']).split(['/', '\\']).next();
+        let server = server.filter(|server| !server.is_empty()).ok_or_else(|| {
+            io::Error::other(format!("device {device} is not like //server/share"))
+        })?;
+        all.push(with_address(format!("addr={server}"))?);
+    }
+    Ok(all)
+}
+
+fn with_address(word: String) -> io::Result<String> {
+    let Some(host) = word.strip_prefix("addr=") else { return Ok(word) };
+    if host.parse::<std::net::IpAddr>().is_ok() {
+        return Ok(word);
+    }
+    let mut found = (host, 0).to_socket_addrs()?;
+    let address = found.next().ok_or_else(|| io::Error::other(format!("{host} has no address")))?;
+    Ok(format!("addr={}", address.ip()))
+}
+
+/// Mounts with all that the words say. A first bind takes no other flags (mount(2)), and none takes
+/// a propagation: each needs a call of its own, as mount(8) makes them.
+fn mount_all(path: &Path, kind: &str, device: &str, words: &[String]) -> io::Result<()> {
+    let propagations = words.iter().filter_map(|word| propagation(word));
+    let others: Vec<String> =
+        words.iter().filter(|word| propagation(word).is_none()).cloned().collect();
+    mount_at(path, kind, device, &others)?;
+    let finish = || -> io::Result<()> {
+        let is_bind = |word: &String| matches!(word.as_str(), "bind" | "rbind");
+        if others.iter().any(is_bind) && !others.iter().all(is_bind) {
+            let again = others.iter().filter(|word| *word != "rbind").cloned();
+            let again: Vec<String> = again.chain(["remount", "bind"].map(str::to_owned)).collect();
+            mount_at(path, "none", device, &again)?;
+        }
+        for flags in propagations {
+            nix::mount::mount(None::<&str>, path, None::<&str>, flags, None::<&str>)?;
+        }
+        Ok(())
+    };
+    finish().inspect_err(|_| {
+        let _ = nix::mount::umount2(path, nix::mount::MntFlags::MNT_DETACH);
+    })
+}
+
+pub(crate) fn is_mounted(path: &Path) -> bool {
+    let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    // The kernel writes blanks in paths as octal numbers.
+    let written = path.display().to_string().replace('\\', r"\134").replace(' ', r"\040");
+    let written = written.replace('\t', r"\011").replace('\n', r"\012");
+    table.lines().filter_map(|line| line.split(' ').nth(4)).any(|target| target == written)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_name_what_is_missing() {
+        let options = |pairs: &[(&str, &str)]| {
+            let pairs = pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
+            check_options(&pairs.collect()).map_err(|error| error.to_string())
+        };
+        assert_eq!(options(&[]), Ok(()));
+        assert_eq!(options(&[("type", "tmpfs"), ("device", "tmpfs")]), Ok(()));
+        assert!(options(&[("type", "tmpfs")]).unwrap_err().contains("missing device"));
+        assert!(options(&[("size", "5")]).unwrap_err().contains("invalid option"));
+    }
+
+    #[test]
+    fn a_server_is_named_by_its_address() {
+        for (kind, device, words, expected) in [
+            ("nfs", ":/x", "addr=127.0.0.1,soft", "addr=127.0.0.1,soft"),
+            ("nfs", "host:/x", "soft", "soft"),
+            ("cifs", "//localhost/share", "username=me", "username=me,addr=127.0.0.1"),
+            ("cifs", "//127.0.0.2/share", "", "addr=127.0.0.2"),
+            ("cifs", "//elsewhere/share", "addr=127.0.0.3", "addr=127.0.0.3"),
+        ] {
+            let words = words.split(',').filter(|word| !word.is_empty()).map(str::to_owned);
+            let found = with_addresses(kind, device, words.collect()).unwrap().join(",");
+            assert_eq!(found.replace("::1", "127.0.0.1"), expected, "{device}");
+        }
+        assert!(with_addresses("cifs", "//", Vec::new()).is_err());
+    }
+}
