@@ -5,8 +5,8 @@
 //! program up, and misses nothing that the node still keeps; after a break some lines may come
 //! twice.
 
-mod end;
-mod line;
+mod connection;
+mod format;
 
 use std::io;
 use std::path::Path;
@@ -15,18 +15,18 @@ use std::time::{Duration, Instant};
 
 use base::Timestamp;
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use interfaces::runtime::{LogLine, LogOptions};
+use registry::tls::Trust;
 use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 use shim::files;
 use shim::oci::Config;
 use types::{LogAddress, LogDriver};
 
-use crate::container::Container;
-use crate::image::trust::Trust;
-use crate::{ContainerRuntime, operate};
-use end::{End, Witness};
-use line::Form;
+use self::connection::{End, Witness};
+use self::format::Form;
+use crate::{ContainerMetadata, LogSource};
 
 /// How far a container's log was sent.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -43,32 +43,33 @@ struct Sent {
 
 const SENT: &str = "sent.json";
 
-impl ContainerRuntime {
-    /// The log option `tag` with the container's names filled in.
-    #[must_use]
-    pub fn log_tag(&self, id: &str, template: &str) -> Option<String> {
-        let options = [("tag".to_owned(), template.to_owned())].into();
-        let (driver, nowhere) =
-            (LogDriver { options, ..LogDriver::default() }, LogAddress::Tcp(String::new()));
-        Some(Form::new(&driver, &self.inner.container(id)?.record, &[], &nowhere).tag)
-    }
+/// Fills the container's names into `template`, the value of the log option `tag`.
+#[must_use]
+pub fn expand_tag(template: &str, container: &dyn LogSourceMetadata) -> String {
+    let options = [("tag".to_owned(), template.to_owned())].into();
+    let driver = LogDriver { options, ..LogDriver::default() };
+    Form::new(&driver, container, &[], &LogAddress::Tcp(String::new())).tag
 }
 
-/// Sends what a container writes, and has written, until it ends; nothing when its driver is one
-/// that keeps it here.
-pub(crate) fn begin(container: &Arc<Container>) {
-    let Some(driver) = container.record.log_driver.clone() else { return };
-    let Ok(Some(address)) = driver.address() else { return };
-    let container = Arc::clone(container);
-    tokio::spawn(async move {
-        // The run before may still be sending. All runs have one file, so the latest does it all.
-        let shared = Arc::clone(&container.shared);
-        let _alone = shared.forwarding.lock().await;
+/// Sends a container's log to `address` until the container has ended and all lines have arrived.
+///
+/// All runs of a container share one log, so only one call per container may be active.
+pub fn forward(
+    container: Arc<dyn LogSource>,
+    metadata: ContainerMetadata,
+    driver: LogDriver,
+    address: LogAddress,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
         let mut forwarder = LogForwarder {
-            form: Form::new(&driver, &container.record, &environment(&container), &address),
-            sent: safefs::read_record(&container.dir.join(SENT)).ok().flatten().unwrap_or_default(),
+            form: Form::new(&driver, &metadata, &environment(&*container), &address),
+            sent: safefs::read_record(&container.dir().join(SENT))
+                .ok()
+                .flatten()
+                .unwrap_or_default(),
             noted: Instant::now(),
             container,
+            container_id: metadata.id,
             driver,
             address,
         };
@@ -83,14 +84,14 @@ pub(crate) fn begin(container: &Arc<Container>) {
                 Err(error) => forwarder.complain(&error),
             }
             forwarder.note();
-            if !forwarder.container.dir.exists() || forwarder.container.is_replaced() {
+            if !forwarder.container.dir().exists() || forwarder.container.is_replaced() {
                 return;
             }
             pause =
                 if begun.elapsed() > PAUSE_MAX { PAUSE_MIN } else { (pause * 2).min(PAUSE_MAX) };
             tokio::time::sleep(pause).await;
         }
-    });
+    })
 }
 
 /// As the options of docker's syslog driver say.
@@ -103,14 +104,15 @@ fn tls(driver: &LogDriver) -> io::Result<Arc<ClientConfig>> {
     config.map(Arc::new).map_err(io::Error::other)
 }
 
-fn environment(container: &Container) -> Vec<String> {
-    let spec = std::fs::read(container.dir.join(files::SPEC)).unwrap_or_default();
+fn environment(container: &dyn LogSource) -> Vec<String> {
+    let spec = std::fs::read(container.dir().join(files::SPEC)).unwrap_or_default();
     let config = serde_json::from_slice::<Config>(&spec);
     config.map(|config| config.process.env).unwrap_or_default()
 }
 
 struct LogForwarder {
-    container: Arc<Container>,
+    container: Arc<dyn LogSource>,
+    container_id: String,
     driver: LogDriver,
     address: LogAddress,
     form: Form,
@@ -121,7 +123,7 @@ struct LogForwarder {
 impl LogForwarder {
     /// Goes on behind the last line of an earlier run; `false` when nothing is left to do.
     fn resume(&mut self) -> bool {
-        let run = self.container.record.run();
+        let run = self.container.run();
         if self.sent.is_over {
             if self.sent.run == run {
                 return false;
@@ -137,7 +139,7 @@ impl LogForwarder {
         self.form.begin();
         let since = (self.sent.at_ns > 0).then_some(Timestamp(self.sent.at_ns / 1_000_000));
         let options = LogOptions { follow: true, since, ..LogOptions::default() };
-        let mut lines = operate::logs(Ok(Arc::clone(&self.container)), options);
+        let mut lines = crate::read(Arc::clone(&self.container), options);
         let resumed_at = self.sent.at_ns;
         let mut is_over = false;
         while !(is_over && end.is_settled()) {
@@ -172,7 +174,7 @@ impl LogForwarder {
         }
         self.sent.is_over = true;
         // A run whose program was never executed may be prepared again.
-        self.sent.run = self.container.started_at.get().map_or(0, |_| self.container.record.run());
+        self.sent.run = if self.container.has_started() { self.container.run() } else { 0 };
         Ok(())
     }
 
@@ -199,11 +201,11 @@ impl LogForwarder {
     /// A removed container has no place for it any more.
     fn note(&mut self) {
         self.noted = Instant::now();
-        let _ = safefs::write_record(&self.container.dir.join(SENT), &self.sent);
+        let _ = safefs::write_record(&self.container.dir().join(SENT), &self.sent);
     }
 
     fn complain(&self, error: &io::Error) {
-        let (id, driver) = (&self.container.record.id, &self.driver.name);
+        let (id, driver) = (&self.container_id, &self.driver.name);
         tracing::warn!(task.id = %id, driver, %error, "log lines are not sent; trying again");
     }
 }

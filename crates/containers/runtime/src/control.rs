@@ -7,6 +7,7 @@
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError};
 
+use futures::future::BoxFuture;
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{blocking, failed, io_failed};
 use shim::files;
@@ -18,61 +19,79 @@ use crate::{ContainerRuntime, Inner, Limits, hostfiles};
 
 impl ContainerRuntime {
     /// Freezes all processes of a running container.
-    pub async fn pause(&self, id: &str) -> Result<(), RuntimeError> {
-        let step = "pause the container";
-        self.in_turn(step, id, move |_, container| {
-            container.running(step)?;
-            container.freeze()
+    pub fn pause<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            let step = "pause the container";
+            self.in_turn(step, id, move |_, container| {
+                container.running(step)?;
+                container.freeze()
+            })
+            .await
         })
-        .await
     }
 
     /// Thaws them; a container that is not paused is left alone.
-    pub async fn unpause(&self, id: &str) -> Result<(), RuntimeError> {
-        self.in_turn("unpause the container", id, |_, container| container.thaw()).await
+    pub fn unpause<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            self.in_turn("unpause the container", id, |_, container| container.thaw()).await
+        })
     }
 
     /// Gives a running container these limits. One that is not set stays, but that of processes.
-    pub async fn update_limits(&self, id: &str, limits: &Limits) -> Result<(), RuntimeError> {
-        let (step, limits) = ("update the container's limits", limits.clone());
-        self.in_turn(step, id, move |inner, container| {
-            container.running(step)?;
-            let mut resources = limits.resources(inner.features())?;
-            resources.pids.get_or_insert(Pids { limit: -1 });
-            let updated = inner.cgroups.update(&container.record.cgroup, &resources);
-            updated.map_err(|error| failed(step, &error))
+    pub fn update_limits<'a>(
+        &'a self,
+        id: &'a str,
+        limits: &'a Limits,
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            let (step, limits) = ("update the container's limits", limits.clone());
+            self.in_turn(step, id, move |inner, container| {
+                container.running(step)?;
+                let mut resources = limits.resources(inner.features())?;
+                resources.pids.get_or_insert(Pids { limit: -1 });
+                let updated = inner.cgroups.update(&container.record.cgroup, &resources);
+                updated.map_err(|error| failed(step, &error))
+            })
+            .await
         })
-        .await
     }
 
-    pub async fn rename(&self, id: &str, name: &str) -> Result<(), RuntimeError> {
-        let name = name.to_owned();
-        self.in_turn("rename the container", id, move |_, container| {
-            let record = ContainerRecord { name, ..container.record.clone() };
-            record.save(&container.dir)?;
-            *container.shared.name.lock().unwrap_or_else(PoisonError::into_inner) = record.name;
-            Ok(())
+    pub fn rename<'a>(
+        &'a self,
+        id: &'a str,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            let name = name.to_owned();
+            self.in_turn("rename the container", id, move |_, container| {
+                let record = ContainerRecord { name, ..container.record.clone() };
+                record.save(&container.dir)?;
+                *container.shared.name.lock().unwrap_or_else(PoisonError::into_inner) = record.name;
+                Ok(())
+            })
+            .await
         })
-        .await
     }
 
     /// Rewrites `/etc/hosts` with these lines after those of the loopback.
-    pub async fn set_hosts(
-        &self,
-        id: &str,
-        lines: &[(IpAddr, String)],
-    ) -> Result<(), RuntimeError> {
-        let (step, lines) = ("write the container's hosts", lines.to_vec());
-        self.in_turn(step, id, move |_, container| {
-            let (dir, failed) = (&container.dir, io_failed(step, &container.dir));
-            let spec = safefs::read_record::<Config>(&dir.join(files::SPEC));
-            let spec = spec.map_err(&failed)?.unwrap_or_default();
-            let network = spec.linux.namespace(NamespaceKind::Network);
-            let netns = network.and_then(|network| network.path.clone()).unwrap_or_default();
-            hostfiles::write_hosts(dir, &netns, &lines, &spec.hostname, &spec.domainname)
-                .map_err(failed)
+    pub fn set_hosts<'a>(
+        &'a self,
+        id: &'a str,
+        lines: &'a [(IpAddr, String)],
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            let (step, lines) = ("write the container's hosts", lines.to_vec());
+            self.in_turn(step, id, move |_, container| {
+                let (dir, failed) = (&container.dir, io_failed(step, &container.dir));
+                let spec = safefs::read_record::<Config>(&dir.join(files::SPEC));
+                let spec = spec.map_err(&failed)?.unwrap_or_default();
+                let network = spec.linux.namespace(NamespaceKind::Network);
+                let netns = network.and_then(|network| network.path.clone()).unwrap_or_default();
+                hostfiles::write_hosts(dir, &netns, &lines, &spec.hostname, &spec.domainname)
+                    .map_err(failed)
+            })
+            .await
         })
-        .await
     }
 
     /// Runs blocking work on the container's latest run, which is neither started, prepared anew

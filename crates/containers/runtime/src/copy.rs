@@ -9,7 +9,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt};
+use futures::future::BoxFuture;
+use images::chunks::{ChunkReader, PIECES_MAX, feed, pieces};
+use images::extract::extract;
+use images::tree::{TreePart, write_seen};
 use interfaces::runtime::{BoxStream, RuntimeError};
 use interfaces::runtime_errors::{blocking, invalid, refused};
 use nix::fcntl::{OFlag, readlinkat};
@@ -24,10 +27,6 @@ use tokio::sync::mpsc;
 
 use crate::ContainerRuntime;
 use crate::container::Container;
-use crate::image::chunks::ChunkReader;
-use crate::image::extract::extract;
-use crate::image::tree::{TreePart, write_seen};
-use crate::save::pieces;
 
 /// Metadata of the file, directory or link at a path of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,55 +43,63 @@ pub struct PathFacts {
 impl ContainerRuntime {
     /// Returns the metadata of the file at `path`; of a link itself, unless the path ends with a
     /// slash.
-    pub async fn path_facts(&self, id: &str, path: &str) -> Result<PathFacts, RuntimeError> {
-        Ok(self.find_path(id, path).await?.2)
+    pub fn path_facts<'a>(
+        &'a self,
+        id: &'a str,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<PathFacts, RuntimeError>> {
+        Box::pin(async move { Ok(self.find_path(id, path).await?.2) })
     }
 
     /// An archive of what is at `path`, with what is below it.
-    pub async fn copy_out(
-        &self,
-        id: &str,
-        path: &str,
-    ) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + use<>, RuntimeError> {
-        let (view, seen, _) = self.find_path(id, path).await?;
-        let seen = checked("copy from the container", seen).await?;
-        Ok(pieces(Box::new(move |out| {
-            let _mounted = view;
-            write_seen(seen, out)
-        })))
+    pub fn copy_out<'a>(
+        &'a self,
+        id: &'a str,
+        path: &'a str,
+    ) -> BoxFuture<'a, Result<BoxStream<io::Result<Bytes>>, RuntimeError>> {
+        Box::pin(async move {
+            let (view, seen, _) = self.find_path(id, path).await?;
+            let seen = checked("copy from the container", seen).await?;
+            Ok(pieces(Box::new(move |out| {
+                let _mounted = view;
+                write_seen(seen, out)
+            })))
+        })
     }
 
     /// Unpacks an archive into the directory `path`. With `own`, all belongs to the user of the
     /// container's program, if it names one. A task's container must be running.
-    pub async fn copy_in(
-        &self,
-        id: &str,
-        path: &str,
+    pub fn copy_in<'a>(
+        &'a self,
+        id: &'a str,
+        path: &'a str,
         own: bool,
         archive: BoxStream<io::Result<Bytes>>,
-    ) -> Result<(), RuntimeError> {
-        let (step, path) = ("copy into the container", UserPath::new(path)?);
-        let (container, layer) = self.inner.lock_layer(id).await?;
-        if container.record.standalone().is_none() {
-            container.running(step)?;
-        }
-        let view = self.view(&container, Scope::Mounts(Access::Write)).await?;
-        let (sender, receiver) = mpsc::channel(PIECES_MAX);
-        let fed = feed(archive, sender);
-        let unpacked = blocking(step, move || {
-            // Dropped in the reverse order: the layer is unmounted before a start may mount it.
-            let _layer = layer;
-            let (view, base) = (view, path.whole());
-            let target =
-                view.root.below(&base).map_err(|error| path.missing(&container, &error))?;
-            check_writable(&view.root, &target)?;
-            let owner = if own { user(&container, &view.root) } else { Ok(None) };
-            owner
-                .and_then(|owner| extract(ChunkReader::new(receiver), &view.root, &base, owner))
-                .map_err(|error| refused(step, error.to_string()))
-        });
-        let ((), unpacked) = tokio::join!(fed, unpacked);
-        unpacked
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            let (step, path) = ("copy into the container", UserPath::new(path)?);
+            let (container, layer) = self.inner.lock_layer(id).await?;
+            if container.record.standalone().is_none() {
+                container.running(step)?;
+            }
+            let view = self.view(&container, Scope::Mounts(Access::Write)).await?;
+            let (sender, receiver) = mpsc::channel(PIECES_MAX);
+            let fed = feed(archive, sender);
+            let unpacked = blocking(step, move || {
+                // Dropped in the reverse order: the layer is unmounted before a start may mount it.
+                let _layer = layer;
+                let (view, base) = (view, path.whole());
+                let target =
+                    view.root.below(&base).map_err(|error| path.missing(&container, &error))?;
+                check_writable(&view.root, &target)?;
+                let owner = if own { user(&container, &view.root) } else { Ok(None) };
+                owner
+                    .and_then(|owner| extract(ChunkReader::new(receiver), &view.root, &base, owner))
+                    .map_err(|error| refused(step, error.to_string()))
+            });
+            let ((), unpacked) = tokio::join!(fed, unpacked);
+            unpacked
+        })
     }
 
     async fn find_path(
@@ -202,28 +209,6 @@ pub(crate) fn find_user(root: &Root, user: &str) -> io::Result<(u32, u32)> {
     let user = resolve_user(user, &[], &text("etc/passwd")?, &text("etc/group")?);
     user.map(|user| (user.uid, user.gid)).map_err(io::Error::other)
 }
-
-/// Hands an archive over to a thread, until either is gone.
-pub(crate) async fn feed(
-    mut archive: BoxStream<io::Result<Bytes>>,
-    sender: mpsc::Sender<io::Result<Bytes>>,
-) {
-    loop {
-        let next = match tokio::time::timeout(SILENCE_MAX, archive.next()).await {
-            Ok(None) => return,
-            Ok(Some(next)) => next,
-            Err(_) => Err(io::ErrorKind::TimedOut.into()),
-        };
-        let is_over = next.is_err();
-        if sender.send(next).await.is_err() || is_over {
-            return;
-        }
-    }
-}
-
-pub(crate) const PIECES_MAX: usize = 16;
-/// Between two pieces of an archive that is sent.
-const SILENCE_MAX: std::time::Duration = std::time::Duration::from_secs(60);
 
 #[cfg(test)]
 mod tests {

@@ -15,9 +15,11 @@ use std::process::Command;
 use std::sync::{Arc, PoisonError};
 
 use clock::now_ms;
+use images::StoredImage;
 use interfaces::runtime::{ContainerConfig, RuntimeError};
 use interfaces::runtime_errors::{invalid, io_failed, refused};
 use local_volumes::{Volume, random_name};
+use registry::ImageConfig;
 use shim::files;
 use shim::launch::{Launch, Lease, More};
 use shim::oci::Config;
@@ -26,7 +28,6 @@ use types::{ContainerSpec, VolumeOptions};
 
 use crate::cdi::Devices;
 use crate::facts::DisplayFacts;
-use crate::image::{ImageConfig, StoredImage};
 use crate::record::{ContainerRecord, Owner, RECORD};
 use crate::spec::{
     Confinement, MountPlan, Program, ResolvedSpec, Sources, SpecContext, build_spec,
@@ -41,7 +42,7 @@ pub(crate) fn create(inner: &Arc<Inner>, config: &ContainerConfig) -> Result<(),
         return Ok(());
     }
     let config = with_hostname(config)?;
-    let image = inner.image(&config.spec.image)?;
+    let image = inner.images.get(&config.spec.image)?;
     let image_config = ImageConfig::parse(image.config_json.as_bytes())?;
     let program = resolve_program(&config, &image_config)?;
     let sources = NodeSources { inner, layers: RefCell::new(image.layers.clone()) };
@@ -103,7 +104,7 @@ fn build_and_write(
     record: &ContainerRecord,
     wanted: MountPlan,
 ) -> Result<(), RuntimeError> {
-    let mut layers = inner.store.layer_links(&image.layers)?;
+    let mut layers = inner.images.layer_links(&image.layers)?;
     if layers.is_empty() {
         // Overlayfs wants a lower directory: an image without layers gets its own empty one.
         layers.push(inner.container_dir(&config.id).join(EMPTY_LAYER).display().to_string());
@@ -164,9 +165,9 @@ impl Sources for NodeSources<'_> {
     }
 
     fn image(&self, reference: &str) -> Result<Vec<String>, RuntimeError> {
-        let image = self.inner.image(reference)?;
+        let image = self.inner.images.get(reference)?;
         self.layers.borrow_mut().extend(image.layers.iter().cloned());
-        self.inner.store.layer_links(&image.layers)
+        self.inner.images.layer_links(&image.layers)
     }
 
     fn api(&self) -> PathBuf {
@@ -224,7 +225,7 @@ fn build_launch(
         id: config.id.clone(),
         run_dir: inner.container_run_dir(&config.id),
         cgroup: record.cgroup.clone(),
-        layers_dir: inner.store.layers_dir(),
+        layers_dir: inner.images.layers_dir(),
         layers,
         seccomp,
         capabilities: program.capabilities,
@@ -288,7 +289,7 @@ fn machine() -> Result<seccomp::Machine, RuntimeError> {
 fn keep_filter(inner: &Inner, program: &[seccomp::Instruction]) -> Result<PathBuf, RuntimeError> {
     let bytes = seccomp::to_bytes(program);
     // The name holds the content's digest, so that a later release does not use an old filter.
-    let digest = crate::image::digest::digest_of(&bytes);
+    let digest = registry::digest_of(&bytes);
     let name = format!("{}.bpf", &digest["sha256:".len()..][..32]);
     let path = inner.options.run_dir.join(crate::FILTERS_DIR).join(name);
     safefs::write_atomic(&path, &bytes)
@@ -309,8 +310,8 @@ fn write_directories(
     let run_dir = &launch.run_dir;
     make_dir(run_dir).map_err(io_failed("make the container's run directory", run_dir))?;
     let dir = inner.container_dir(&config.id);
-    let staging = inner.store.ingest_path()?;
-    make_layer(&staging, config, record).inspect_err(|_| inner.store.discard(&staging))?;
+    let staging = inner.images.ingest_path()?;
+    make_layer(&staging, config, record).inspect_err(|_| inner.images.discard(&staging))?;
     let written = serde_json::to_vec(spec)
         .map_err(io::Error::from)
         .and_then(|spec| fs::write(staging.join(files::SPEC), spec))
@@ -319,13 +320,13 @@ fn write_directories(
     let renamed = written.and_then(|()| match fs::rename(&staging, &dir) {
         // Somebody else made it meanwhile.
         Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {
-            inner.store.discard(&staging);
+            inner.images.discard(&staging);
             Ok(())
         }
         other => other.map_err(io_failed("name the container's directory", &dir)),
     });
     if renamed.is_err() {
-        inner.store.discard(&staging);
+        inner.images.discard(&staging);
     }
     renamed
 }

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use clock::now_ms;
+use futures::future::BoxFuture;
 use interfaces::runtime::{ContainerState, RuntimeError};
 use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
 use local_volumes::random_name;
@@ -127,16 +128,22 @@ impl ContainerRuntime {
     }
 
     /// Refuses a user or group that the container does not know.
-    pub async fn check_user(&self, container: &str, user: &str) -> Result<(), RuntimeError> {
-        let view = self.view(&self.container(container)?, Scope::Mounts(Access::Read)).await?;
-        let user = user.to_owned();
-        blocking("find the user", move || {
-            let mounted = view;
-            find_user(&mounted.root, &user)
-                .map(drop)
-                .map_err(|error| invalid("user", error.to_string()))
+    pub fn check_user<'a>(
+        &'a self,
+        container: &'a str,
+        user: &'a str,
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            let view = self.view(&self.container(container)?, Scope::Mounts(Access::Read)).await?;
+            let user = user.to_owned();
+            blocking("find the user", move || {
+                let mounted = view;
+                find_user(&mounted.root, &user)
+                    .map(drop)
+                    .map_err(|error| invalid("user", error.to_string()))
+            })
+            .await
         })
-        .await
     }
 
     pub fn exec(&self, id: &str) -> Result<ExecFacts, RuntimeError> {
@@ -152,28 +159,32 @@ impl ContainerRuntime {
 
     /// Starts it, attached to its streams when that is wanted. A program that cannot be executed
     /// has ended with docker's 126 or 127.
-    pub async fn start_exec(
-        &self,
-        id: &str,
+    pub fn start_exec<'a>(
+        &'a self,
+        id: &'a str,
         wanted: Option<Attach>,
-    ) -> Result<Option<(Reader, Writer)>, RuntimeError> {
-        let (inner, name) = (Arc::clone(&self.inner), id.to_owned());
-        let program =
-            blocking("prepare a program", move || prepare(&inner, &name, wanted.is_some())).await?;
-        program.launch(&self.inner.binary, 0).await?;
-        let settled = |phase: &Phase| !matches!(phase, Phase::Created | Phase::Starting);
-        let phase = tokio::time::timeout(START_LIMIT, program.wait_for(settled)).await;
-        let phase = phase.map_err(|_| refused("start the program", "its shim does not answer"))?;
-        tokio::spawn(clean_up(Arc::clone(&program)));
-        match phase {
-            Phase::Failed { error, .. } => return Err(error),
-            Phase::Lost => return Err(refused("start the program", "its shim vanished")),
-            _ => {}
-        }
-        match wanted {
-            Some(wanted) => streams::attach(&program, wanted).await.map(Some),
-            None => Ok(None),
-        }
+    ) -> BoxFuture<'a, Result<Option<(Reader, Writer)>, RuntimeError>> {
+        Box::pin(async move {
+            let (inner, name) = (Arc::clone(&self.inner), id.to_owned());
+            let program =
+                blocking("prepare a program", move || prepare(&inner, &name, wanted.is_some()))
+                    .await?;
+            program.launch(&self.inner.binary, 0).await?;
+            let settled = |phase: &Phase| !matches!(phase, Phase::Created | Phase::Starting);
+            let phase = tokio::time::timeout(START_LIMIT, program.wait_for(settled)).await;
+            let phase =
+                phase.map_err(|_| refused("start the program", "its shim does not answer"))?;
+            tokio::spawn(clean_up(Arc::clone(&program)));
+            match phase {
+                Phase::Failed { error, .. } => return Err(error),
+                Phase::Lost => return Err(refused("start the program", "its shim vanished")),
+                _ => {}
+            }
+            match wanted {
+                Some(wanted) => streams::attach(&program, wanted).await.map(Some),
+                None => Ok(None),
+            }
+        })
     }
 
     /// The window that a program begins with.
@@ -184,22 +195,41 @@ impl ContainerRuntime {
     }
 
     /// Tells a program's terminal how large its window is.
-    pub async fn resize_exec(&self, id: &str, rows: u16, columns: u16) -> Result<(), RuntimeError> {
-        let program = self.inner.execs.lock().get(id).ok_or_else(|| no_exec(id))?.program.clone();
-        if let Some(program) = program {
-            program.request(Request::Resize { rows, columns }).await;
-        }
-        Ok(())
+    pub fn resize_exec<'a>(
+        &'a self,
+        id: &'a str,
+        rows: u16,
+        columns: u16,
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            let program =
+                self.inner.execs.lock().get(id).ok_or_else(|| no_exec(id))?.program.clone();
+            if let Some(program) = program {
+                program.request(Request::Resize { rows, columns }).await;
+            }
+            Ok(())
+        })
     }
 
     /// Attaches to the container's own program.
-    pub async fn attach(&self, id: &str, wanted: Attach) -> Result<(Reader, Writer), RuntimeError> {
-        streams::attach(&self.container(id)?, wanted).await
+    pub fn attach<'a>(
+        &'a self,
+        id: &'a str,
+        wanted: Attach,
+    ) -> BoxFuture<'a, Result<(Reader, Writer), RuntimeError>> {
+        Box::pin(async move { streams::attach(&self.container(id)?, wanted).await })
     }
 
-    pub async fn resize(&self, id: &str, rows: u16, columns: u16) -> Result<(), RuntimeError> {
-        self.container(id)?.request(Request::Resize { rows, columns }).await;
-        Ok(())
+    pub fn resize<'a>(
+        &'a self,
+        id: &'a str,
+        rows: u16,
+        columns: u16,
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            self.container(id)?.request(Request::Resize { rows, columns }).await;
+            Ok(())
+        })
     }
 }
 

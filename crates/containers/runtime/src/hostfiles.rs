@@ -13,9 +13,6 @@ use std::path::Path;
 
 use interfaces::runtime::ContainerConfig;
 
-/// Names of the files, in a container's directory and in its `/etc`.
-pub(crate) const NAMES: [&str; 3] = ["resolv.conf", "hostname", "hosts"];
-
 /// Writes the three files into a container's directory.
 pub(crate) fn write_all(dir: &Path, config: &ContainerConfig, domain: &str) -> io::Result<()> {
     let ContainerConfig { netns, spec, .. } = config;

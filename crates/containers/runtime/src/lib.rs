@@ -1,10 +1,11 @@
-//! Containers, images and logs of one node: the real implementation of the runtime port.
+//! Runs the containers of one node. [`ContainerRuntime`] implements the `Runtime` interface.
 //!
-//! Owns: everything below the data directory's `containers`, `layers`, `ingest`, `trash` and
-//! `images.redb`, and below the run directory's `containers` and `seccomp`.
-//! Does not know: the cluster, networks, who asks.
-//! Invariant: whatever it makes carries this daemon's instance id (cgroups) or lies in its own
-//! directories, so that two daemons on one machine never touch each other's containers.
+//! The runtime owns `containers` in the data directory, and `containers` and `seccomp` in the run
+//! directory. It also opens the node's image and volume stores, and hands them out. It knows nothing
+//! about the cluster or networks.
+//!
+//! Everything that it creates is either in its own directories or, like cgroups, named after the
+//! daemon's instance ID. Two daemons on one host therefore never touch each other's containers.
 
 #![allow(unsafe_code)]
 
@@ -26,22 +27,18 @@ mod features;
 #[doc(hidden)]
 pub mod fuzzing;
 mod hostfiles;
-mod image;
+mod interface;
 mod kernel;
 mod listen;
 mod log_driver;
-mod logs;
 mod operate;
 mod processes;
 mod record;
-mod save;
 pub mod seccomp;
 mod spec;
 mod standalone;
 mod streams;
-mod sweep;
 mod traces;
-mod transfer;
 mod usage;
 mod view;
 mod volume;
@@ -50,25 +47,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use interfaces::runtime::{
-    BoxStream, ContainerConfig, ContainerObservation, ContainerState, HealthCounts, ImageRecord,
-    LogLine, LogOptions, MountedDataFile, PullItem, RegistryAuth, Runtime, RuntimeError,
-};
+use futures::future::BoxFuture;
+pub use images::{ImageOffer, NewImage, OfferedLayer, PushItem};
+use images::{ImageStore, ImageUsers};
+use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{blocking, io_failed};
 use local_volumes::VolumeStore;
 pub use local_volumes::{DirectoryFault, Volume, VolumeMark};
+use registry::RegistryClient;
+pub use registry::{RemoteImage, SearchResult, http_client};
 use shim::cgroup::Cgroups;
-use shim::proto::Request;
 pub use shim::proto::{Attach, HealthReport};
 use tokio::sync::OwnedMutexGuard;
 use types::last_copy::Permit;
 
 use crate::binary::ShimBinary;
-pub use crate::commit::NewImage;
 use crate::container::{Container, Phase};
 pub use crate::copy::PathFacts;
 use crate::dockers_view::DockersView;
@@ -76,14 +72,8 @@ use crate::events::Events;
 pub use crate::events::{ContainerEvent, RuntimeEvent};
 use crate::exec::Execs;
 pub use crate::exec::{ExecConfig, ExecFacts};
-pub use crate::facts::{ContainerFacts, MountFacts, RemoteImage};
+pub use crate::facts::{ContainerFacts, MountFacts};
 pub use crate::features::HostFeatures;
-use crate::image::StoredImage;
-pub use crate::image::download::http_client;
-use crate::image::pull::Ways;
-pub use crate::image::push::PushItem;
-pub use crate::image::search::SearchResult;
-use crate::image::store::ImageStore;
 pub use crate::processes::Processes;
 use crate::record::ContainerRecord;
 pub use crate::spec::parse_signal as signal_number;
@@ -91,7 +81,6 @@ pub use crate::spec::{Limits, MASKED_PATHS, READONLY_PATHS};
 pub use crate::standalone::StandaloneConfig;
 pub use crate::streams::{Reader, StreamEvent, Writer};
 use crate::traces::{observe_phase, shim_has_ended};
-pub use crate::transfer::{ImageOffer, OfferedLayer};
 pub use crate::usage::{DiskUsage, InterfaceUsage, Usage};
 pub use crate::volume::VolumeWriters;
 
@@ -138,17 +127,40 @@ struct Inner {
     binary: Arc<ShimBinary>,
     cgroups: Cgroups,
     boot_id: String,
-    store: Arc<ImageStore>,
+    images: ImageStore,
     volumes: Arc<VolumeStore>,
     execs: Execs,
     events: Events,
     features: OnceLock<HostFeatures>,
-    sweeping: sweep::Turns,
-    pins: build::Pins,
     view: DockersView,
-    containers: RwLock<BTreeMap<String, Arc<Container>>>,
+    containers: Arc<ContainerTable>,
     /// Compiled filters by capabilities.
     filters: Mutex<BTreeMap<u64, PathBuf>>,
+}
+
+/// The latest run of each container, by ID.
+///
+/// The image store shares this table rather than the whole runtime. A garbage collection that
+/// outlives the runtime therefore still sees which layers are in use.
+#[derive(Debug, Default)]
+struct ContainerTable(RwLock<BTreeMap<String, Arc<Container>>>);
+
+impl ContainerTable {
+    fn all(&self) -> Vec<Arc<Container>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    }
+}
+
+impl ImageUsers for ContainerTable {
+    fn layers_in_use(&self) -> BTreeSet<String> {
+        self.all().iter().flat_map(|container| container.record.layers.clone()).collect()
+    }
+
+    fn container_using(&self, image_id: &str) -> Option<String> {
+        let all = self.all();
+        let user = all.iter().find(|container| container.record.image_id == image_id);
+        user.map(|container| container.name())
+    }
 }
 
 impl ContainerRuntime {
@@ -156,52 +168,61 @@ impl ContainerRuntime {
     /// vanished, or that ran before a reboot, are `Lost`; none of their processes is left.
     ///
     /// Must be called inside a tokio runtime.
-    pub async fn open(options: Options) -> Result<Self, RuntimeError> {
-        check_instance_id(&options.instance_id)?;
-        let inner = blocking("open the runtime", move || Inner::open(options)).await?;
-        let runtime = Self { inner: Arc::new(inner) };
-        let inner = Arc::clone(&runtime.inner);
-        let found = blocking("look for containers", move || inner.find_containers()).await?;
-        for container in &found {
-            if container.phase() != Phase::Created {
-                log_driver::begin(container);
-            }
-            match container.phase() {
-                Phase::Starting | Phase::Running { .. } => container.adopt(),
-                Phase::Created | Phase::Exited(_) | Phase::Failed { .. } => {}
-                Phase::Lost => {
-                    let container = Arc::clone(container);
-                    blocking("kill a lost container", move || container.kill_group()).await?;
+    pub fn open(options: Options) -> BoxFuture<'static, Result<Self, RuntimeError>> {
+        Box::pin(async move {
+            check_instance_id(&options.instance_id)?;
+            let inner = blocking("open the runtime", move || Inner::open(options)).await?;
+            let runtime = Self { inner: Arc::new(inner) };
+            let inner = Arc::clone(&runtime.inner);
+            let found = blocking("look for containers", move || inner.find_containers()).await?;
+            for container in &found {
+                if container.phase() != Phase::Created {
+                    log_driver::begin(container);
+                }
+                match container.phase() {
+                    Phase::Starting | Phase::Running { .. } => container.adopt(),
+                    Phase::Created | Phase::Exited(_) | Phase::Failed { .. } => {}
+                    Phase::Lost => {
+                        let container = Arc::clone(container);
+                        blocking("kill a lost container", move || container.kill_group()).await?;
+                    }
                 }
             }
-        }
-        for container in &found {
-            // Whose state is not on disk yet says it itself, at once; a shim that does not is seen
-            // as starting until it does or its silence counts as its end.
-            let settled = container.wait_for(|phase| *phase != Phase::Starting);
-            let _ = tokio::time::timeout(ADOPTION_LIMIT, settled).await;
-        }
-        let store = Arc::clone(&runtime.inner.store);
-        tokio::task::spawn_blocking(move || store.empty_trash());
-        Ok(runtime)
+            for container in &found {
+                // Whose state is not on disk yet says it itself, at once; a shim that does not is seen
+                // as starting until it does or its silence counts as its end.
+                let settled = container.wait_for(|phase| *phase != Phase::Starting);
+                let _ = tokio::time::timeout(ADOPTION_LIMIT, settled).await;
+            }
+            runtime.inner.images.empty_trash_later();
+            Ok(runtime)
+        })
     }
 
     /// Removes this instance's control groups when there is no container; the next one makes them
     /// anew. Answers whether nothing of them is left. Must not be called while one is created.
-    pub async fn release_groups(&self) -> Result<bool, RuntimeError> {
-        let inner = Arc::clone(&self.inner);
-        blocking("remove unused control groups", move || {
-            // The last shim leaves its group a moment after it has let go of its lock.
-            let deadline = Instant::now() + RELEASE_LIMIT;
-            while !inner.release_groups() {
-                if inner.has_containers() || Instant::now() >= deadline {
-                    return Ok(false);
+    pub fn release_groups(&self) -> BoxFuture<'_, Result<bool, RuntimeError>> {
+        Box::pin(async move {
+            let inner = Arc::clone(&self.inner);
+            blocking("remove unused control groups", move || {
+                // The last shim leaves its group a moment after it has let go of its lock.
+                let deadline = Instant::now() + RELEASE_LIMIT;
+                while !inner.release_groups() {
+                    if inner.has_containers() || Instant::now() >= deadline {
+                        return Ok(false);
+                    }
+                    std::thread::sleep(RELEASE_PERIOD);
                 }
-                std::thread::sleep(RELEASE_PERIOD);
-            }
-            Ok(true)
+                Ok(true)
+            })
+            .await
         })
-        .await
+    }
+
+    /// Returns the store that holds this node's images.
+    #[must_use]
+    pub fn images(&self) -> &ImageStore {
+        &self.inner.images
     }
 
     fn container(&self, id: &str) -> Result<Arc<Container>, RuntimeError> {
@@ -210,11 +231,6 @@ impl ContainerRuntime {
 }
 
 impl Inner {
-    fn ways(&self) -> Ways<'_> {
-        let Options { insecure_registries, registry_mirrors, .. } = &self.options;
-        Ways { insecure: insecure_registries, mirrors: registry_mirrors }
-    }
-
     fn open(options: Options) -> Result<Self, RuntimeError> {
         for dir in [
             options.data_dir.join(CONTAINERS_DIR),
@@ -238,7 +254,13 @@ impl Inner {
             let records = dirs.filter_map(|dir| ContainerRecord::read(&dir.ok()?.path()).ok()?);
             records.flat_map(|record| record.layers).collect()
         };
-        let store = Arc::new(ImageStore::open_for(&options.data_dir, layers_in_use)?);
+        let registry = RegistryClient {
+            insecure: options.insecure_registries.clone(),
+            mirrors: options.registry_mirrors.clone(),
+        };
+        let containers = Arc::new(ContainerTable::default());
+        let images =
+            ImageStore::open(&options.data_dir, registry, containers.clone(), &layers_in_use)?;
         let events = Events::default();
         let volumes = Arc::new(VolumeStore::open(&options.data_dir, events.volume_listener())?);
         let view = DockersView::new(&options.data_dir);
@@ -251,11 +273,9 @@ impl Inner {
             binary: Arc::new(binary),
             cgroups,
             boot_id,
-            store,
-            sweeping: sweep::Turns::default(),
-            pins: build::Pins::default(),
+            images,
             view,
-            containers: RwLock::default(),
+            containers,
             filters: Mutex::default(),
         })
     }
@@ -269,7 +289,7 @@ impl Inner {
             let path = entry.path();
             let Some(record) = ContainerRecord::read(&path)? else {
                 tracing::warn!(path = %path.display(), "container without a record: removed");
-                self.store.discard(&path);
+                self.images.discard(&path);
                 continue;
             };
             let run_dir = self.container_run_dir(&record.id);
@@ -331,7 +351,7 @@ impl Inner {
     }
 
     fn insert(&self, container: Container) -> Arc<Container> {
-        let mut containers = self.containers.write().unwrap_or_else(PoisonError::into_inner);
+        let mut containers = self.containers.0.write().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(
             containers.entry(container.record.id.clone()).or_insert_with(|| Arc::new(container)),
         )
@@ -344,7 +364,7 @@ impl Inner {
     }
 
     fn replace(&self, next_run: Container) {
-        let mut containers = self.containers.write().unwrap_or_else(PoisonError::into_inner);
+        let mut containers = self.containers.0.write().unwrap_or_else(PoisonError::into_inner);
         containers.insert(next_run.record.id.clone(), Arc::new(next_run));
     }
 
@@ -385,28 +405,20 @@ impl Inner {
     }
 
     fn container(&self, id: &str) -> Option<Arc<Container>> {
-        self.containers.read().unwrap_or_else(PoisonError::into_inner).get(id).cloned()
+        self.containers.0.read().unwrap_or_else(PoisonError::into_inner).get(id).cloned()
     }
 
     fn all_containers(&self) -> Vec<Arc<Container>> {
-        let containers = self.containers.read().unwrap_or_else(PoisonError::into_inner);
-        containers.values().cloned().collect()
+        self.containers.all()
     }
 
     fn has_containers(&self) -> bool {
-        !self.containers.read().unwrap_or_else(PoisonError::into_inner).is_empty()
+        !self.containers.0.read().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
     fn forget(&self, id: &str) {
         self.execs.forget(id);
-        self.containers.write().unwrap_or_else(PoisonError::into_inner).remove(id);
-    }
-
-    fn image(&self, reference: &str) -> Result<StoredImage, RuntimeError> {
-        self.store.find(reference)?.ok_or_else(|| RuntimeError::ImageMissing {
-            reference: reference.to_owned(),
-            detail: String::new(),
-        })
+        self.containers.0.write().unwrap_or_else(PoisonError::into_inner).remove(id);
     }
 
     fn container_dir(&self, id: &str) -> PathBuf {
@@ -438,128 +450,6 @@ impl Inner {
             record.volumes.iter().chain(&record.own_volumes).any(|name| name == volume)
         };
         all.iter().find(has).map(|container| container.record.id.clone())
-    }
-
-    /// Layers that containers and builds need even when their image is gone.
-    fn held_layers(&self) -> BTreeSet<String> {
-        let all = self.all_containers();
-        all.iter().flat_map(|c| c.record.layers.iter().cloned()).chain(self.pins.held()).collect()
-    }
-}
-
-impl Runtime for ContainerRuntime {
-    async fn find_image(&self, reference: &str) -> Result<Option<ImageRecord>, RuntimeError> {
-        Ok(self.inner.store.find(reference)?.map(|image| image.record()))
-    }
-
-    fn pull_image(
-        &self,
-        reference: &str,
-        auth: Option<RegistryAuth>,
-    ) -> BoxStream<Result<PullItem, RuntimeError>> {
-        operate::pull_image(&self.inner, reference.to_owned(), auth)
-    }
-
-    fn load_image(
-        &self,
-        archive: BoxStream<std::io::Result<bytes::Bytes>>,
-    ) -> BoxStream<Result<PullItem, RuntimeError>> {
-        operate::load_image(&self.inner, archive)
-    }
-
-    async fn list_images(&self) -> Result<Vec<ImageRecord>, RuntimeError> {
-        Ok(self.inner.store.list().iter().map(|image| image.record()).collect())
-    }
-
-    async fn remove_image(
-        &self,
-        reference: &str,
-        force: bool,
-    ) -> Result<Vec<String>, RuntimeError> {
-        operate::remove_image(&self.inner, reference.to_owned(), force).await
-    }
-
-    async fn create(&self, config: &ContainerConfig) -> Result<(), RuntimeError> {
-        // Until the container holds its layers nobody may sweep them.
-        let kept = sweep::keep_layers(&self.inner).await;
-        let (inner, config) = (Arc::clone(&self.inner), config.clone());
-        blocking("create the container", move || {
-            let _kept = kept;
-            create::create(&inner, &config)
-        })
-        .await
-    }
-
-    async fn give(&self, id: &str, files: Vec<MountedDataFile>) -> Result<(), RuntimeError> {
-        let container = self.container(id)?;
-        if container.phase() == Phase::Created {
-            *container.given.lock().unwrap_or_else(PoisonError::into_inner) = files;
-        } else {
-            container.replace_files(&files).await;
-        }
-        Ok(())
-    }
-
-    async fn health_changed(&self, id: &str, seen: Option<HealthCounts>) -> HealthCounts {
-        match self.container(id) {
-            Ok(container) => container.health_changed(seen).await,
-            Err(_) => std::future::pending().await,
-        }
-    }
-
-    async fn listens(&self, id: &str, ports: &[u16]) {
-        match self.container(id) {
-            Ok(container) => listen::listens(&container, ports).await,
-            Err(_) => std::future::pending().await,
-        }
-    }
-
-    async fn start(&self, id: &str) -> Result<(), RuntimeError> {
-        operate::start(&self.inner, id, Vec::new()).await.map(drop)
-    }
-
-    async fn stop(&self, id: &str, grace: base::Millis) -> Result<(), RuntimeError> {
-        operate::stop(&self.container(id)?, grace).await
-    }
-
-    async fn lease(&self, id: &str, lease: Option<interfaces::volumes::VolumeLease>) {
-        self.lease_container(id, lease).await;
-    }
-
-    async fn prolong(&self, id: &str, until: base::Millis) {
-        let Ok(container) = self.container(id) else { return };
-        container.lease.store(until.0, Ordering::Relaxed);
-        if container.phase() != Phase::Created {
-            container.request(Request::Lease { until_ms: until.0 }).await;
-        }
-    }
-
-    async fn wait(&self, id: &str) -> Result<ContainerState, RuntimeError> {
-        loop {
-            let container = self.container(id)?;
-            let ended = container.wait_for(Phase::has_ended).await;
-            // A run that was prepared anew before it began has no end of its own.
-            if container.phase().has_ended() || !container.is_replaced() {
-                return Ok(ended.state());
-            }
-        }
-    }
-
-    async fn observe(&self) -> Result<Vec<ContainerObservation>, RuntimeError> {
-        let observe = |container: &Arc<Container>| ContainerObservation {
-            id: container.record.id.clone(),
-            state: container.state(),
-        };
-        let all = self.inner.all_containers();
-        Ok(all.iter().filter(|one| one.record.standalone().is_none()).map(observe).collect())
-    }
-
-    async fn remove(&self, id: &str) -> Result<(), RuntimeError> {
-        operate::remove(&self.inner, id).await
-    }
-
-    fn logs(&self, id: &str, options: LogOptions) -> BoxStream<Result<LogLine, RuntimeError>> {
-        operate::logs(self.container(id), options)
     }
 }
 

@@ -1,33 +1,22 @@
-//! What the port asks for, step by step.
+//! Starts, stops, kills and removes containers.
 //!
-//! Owns: start, stop, removal, logs, and the images' calls with their bounds in time.
-//! Does not know: how a container is written to disk or kept up with.
-//! Invariant: an operation that is given up half-way can be asked for again.
+//! Every step has a time limit, and an operation that was abandoned halfway can be repeated.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use base::Millis;
-use bytes::Bytes;
-use futures::{FutureExt, StreamExt};
-use interfaces::runtime::{BoxStream, LogLine, LogOptions, PullItem, RegistryAuth, RuntimeError};
-use interfaces::runtime_errors::{blocking, io_failed, refused};
+use interfaces::runtime::RuntimeError;
 use shim::files;
 use shim::proto::{Attach, Request};
-use tokio::io::AsyncWriteExt;
-use tokio::sync::{OwnedMutexGuard, mpsc};
+use tokio::sync::OwnedMutexGuard;
 
 use crate::Inner;
 use crate::binary::ShimBinary;
 use crate::container::{Container, Phase};
 use crate::events::ContainerEvent;
-use crate::image::room::Room;
-use crate::image::store::layers::SweepGuard;
-use crate::image::{archive, pull};
 use crate::log_driver;
-use crate::logs::{FOLLOW_PERIOD, LogReader};
 use crate::streams::{self, Reader, Writer};
-use crate::sweep::{keep_layers, sweep_later};
 
 /// Returns once the program has been executed, with clients that miss none of its output.
 pub(crate) async fn start(
@@ -138,7 +127,7 @@ pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeEr
         this.wait_for_shim(SHIM_END_LIMIT)?;
         this.kill_group()?;
         // First the record: a run directory without one is swept at the next start.
-        owner.store.discard(&this.dir);
+        owner.images.discard(&this.dir);
         if this.record.is_durable() {
             owner.sync_containers()?;
         }
@@ -152,186 +141,8 @@ pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeEr
         Ok(())
     })
     .await?;
-    sweep_later(inner);
+    inner.images.sweep_later();
     Ok(())
-}
-
-/// Lines of the output, and with `follow` until the container has ended.
-pub(crate) fn logs(
-    container: Result<Arc<Container>, RuntimeError>,
-    options: LogOptions,
-) -> BoxStream<Result<LogLine, RuntimeError>> {
-    let (sender, receiver) = mpsc::channel(STREAM_ITEMS_MAX);
-    tokio::spawn(async move {
-        let result = match container {
-            Ok(container) => send_logs(&container, options, &sender).await,
-            Err(error) => Err(error),
-        };
-        if let Err(error) = result {
-            let _ = sender.send(Err(error)).await;
-        }
-    });
-    receiver_stream(receiver)
-}
-
-async fn send_logs(
-    container: &Arc<Container>,
-    options: LogOptions,
-    sender: &mpsc::Sender<Result<LogLine, RuntimeError>>,
-) -> Result<(), RuntimeError> {
-    let follow = options.follow;
-    let path = container.dir.join(files::LOG);
-    let open_path = path.clone();
-    let mut reader = blocking("open the log", move || {
-        LogReader::open(&open_path, options).map_err(io_failed("open the log", &open_path))
-    })
-    .await?;
-    loop {
-        // Looked at before reading: what was printed before the end is read after it.
-        let is_standing =
-            container.record.standalone().is_some() && container.phase() == Phase::Created;
-        let ended = container.is_over() || is_standing;
-        let step = io_failed("read the log", &path);
-        let (back, batch) = blocking("read the log", move || {
-            let batch = reader.next_batch().map_err(step)?;
-            Ok((reader, batch))
-        })
-        .await?;
-        reader = back;
-        let idle = batch.is_empty();
-        for line in batch {
-            if sender.send(Ok(line)).await.is_err() {
-                return Ok(());
-            }
-        }
-        if reader.has_ended() || idle && (!follow || ended) {
-            return Ok(());
-        }
-        if idle {
-            tokio::select! {
-                biased;
-                () = sender.closed() => return Ok(()),
-                _ = container.wait_for(Phase::has_ended) => {}
-                () = tokio::time::sleep(FOLLOW_PERIOD) => {}
-            }
-        }
-    }
-}
-
-/// Progress, then the record or the error.
-pub(crate) fn pull_image(
-    inner: &Arc<Inner>,
-    reference: String,
-    auth: Option<RegistryAuth>,
-) -> BoxStream<Result<PullItem, RuntimeError>> {
-    let (sender, receiver) = mpsc::channel(STREAM_ITEMS_MAX);
-    let inner = Arc::clone(inner);
-    tokio::spawn(async move {
-        let result = {
-            let held: SweepGuard = Arc::new(keep_layers(&inner).await);
-            let ways = inner.ways();
-            let pull = pull::pull(&inner.store, &reference, auth, &ways, &sender, &held);
-            // A panic must not look like the end of a pull that went well.
-            let pull = std::panic::AssertUnwindSafe(pull).catch_unwind();
-            tokio::select! {
-                biased;
-                // Nobody wants it any more.
-                () = sender.closed() => Err(refused("pull the image", "nobody waits for it")),
-                result = pull => result.unwrap_or_else(|_| {
-                    Err(refused("pull the image", "it broke off; see the daemon's log"))
-                }),
-            }
-        };
-        let _ = sender.send(result.map(|image| PullItem::Done(image.record()))).await;
-        sweep_later(&inner);
-    });
-    receiver_stream(receiver)
-}
-
-/// Progress, then a record for each image of the archive or the error.
-pub(crate) fn load_image(
-    inner: &Arc<Inner>,
-    stream: BoxStream<std::io::Result<Bytes>>,
-) -> BoxStream<Result<PullItem, RuntimeError>> {
-    let (sender, receiver) = mpsc::channel(STREAM_ITEMS_MAX);
-    let inner = Arc::clone(inner);
-    tokio::spawn(async move {
-        if let Err(error) = load(&inner, stream, &sender).await {
-            let _ = sender.send(Err(error)).await;
-        }
-        sweep_later(&inner);
-    });
-    receiver_stream(receiver)
-}
-
-async fn load(
-    inner: &Arc<Inner>,
-    mut stream: BoxStream<std::io::Result<Bytes>>,
-    sender: &mpsc::Sender<Result<PullItem, RuntimeError>>,
-) -> Result<(), RuntimeError> {
-    let _kept = keep_layers(inner).await;
-    let dir = inner.store.ingest_path()?;
-    let path = dir.join("archive");
-    let step = io_failed("receive the archive", &path);
-    let received = async {
-        let mut file = tokio::fs::File::create(&path).await.map_err(&step)?;
-        let mut room = Room::new(&dir);
-        loop {
-            let next = tokio::time::timeout(CHUNK_LIMIT, stream.next())
-                .await
-                .map_err(|_| refused("receive the archive", "the sender has stopped"))?;
-            let Some(chunk) = next else { break };
-            let chunk = chunk.map_err(&step)?;
-            room.take(chunk.len() as u64).map_err(&step)?;
-            file.write_all(&chunk).await.map_err(&step)?;
-        }
-        file.flush().await.map_err(&step)
-    };
-    let loaded = match received.await {
-        Ok(()) => {
-            let (store, progress) = (Arc::clone(&inner.store), sender.clone());
-            blocking("load the archive", move || {
-                archive::load(&store, &path, &mut |item| {
-                    // A slow reader misses steps, not the end.
-                    let _ = progress.try_send(Ok(PullItem::Progress(item)));
-                })
-            })
-            .await
-        }
-        Err(error) => Err(error),
-    };
-    inner.store.discard(&dir);
-    for image in loaded? {
-        let _ = sender.send(Ok(PullItem::Done(image.record()))).await;
-    }
-    Ok(())
-}
-
-/// Docker's lines.
-pub(crate) async fn remove_image(
-    inner: &Arc<Inner>,
-    reference: String,
-    force: bool,
-) -> Result<Vec<String>, RuntimeError> {
-    let this = Arc::clone(inner);
-    let lines = blocking("remove the image", move || {
-        let in_use = |image_id: &str| {
-            let containers = this.all_containers();
-            let user = containers.iter().find(|container| container.record.image_id == image_id);
-            user.map(|container| container.name())
-        };
-        this.store.remove(&reference, force, in_use)
-    })
-    .await?;
-    sweep_later(inner);
-    Ok(lines)
-}
-
-pub(crate) fn receiver_stream<T: Send + 'static>(receiver: mpsc::Receiver<T>) -> BoxStream<T> {
-    Box::pin(futures::stream::unfold(receiver, |mut receiver| async move {
-        let item = receiver.recv().await?;
-        Some((item, receiver))
-    }))
 }
 
 /// From the spawn of the shim to the executed program.
@@ -349,9 +160,3 @@ const FORWARD_LIMIT: Duration = Duration::from_secs(2);
 
 /// Clients that are attached from the start: half of the connections that a shim takes.
 const CLIENTS_MAX: usize = 64;
-
-/// Between two pieces of an archive.
-const CHUNK_LIMIT: Duration = Duration::from_secs(60);
-
-/// Items waiting for a slow reader.
-const STREAM_ITEMS_MAX: usize = 256;

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use base::Timestamp;
 use clock::now_ms;
+use futures::future::BoxFuture;
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{blocking, invalid};
 
@@ -54,26 +55,32 @@ const OF_BSD: &str = "user,pid,pcpu,pmem,vsz,rss,tty,stat,start,time,command";
 
 impl ContainerRuntime {
     /// With the arguments that `docker top` takes for `ps`; none are `-ef`.
-    pub async fn processes(&self, id: &str, options: &str) -> Result<Processes, RuntimeError> {
-        let container = self.container(id)?;
-        container.running("list the container's processes")?;
-        let columns = columns(options)?;
-        let cgroups = self.inner.cgroups.clone();
-        blocking("list the container's processes", move || {
-            let now = Moment::read();
-            let mut pids = cgroups.processes(&container.record.cgroup);
-            pids.sort_unstable();
-            pids.dedup();
-            let processes = pids.into_iter().filter_map(Process::read);
-            let row = |process: Process| -> Vec<String> {
-                columns.iter().map(|(_, _, text)| text(&process, &now)).collect()
-            };
-            Ok(Processes {
-                titles: columns.iter().map(|(_, title, _)| (*title).to_owned()).collect(),
-                rows: processes.map(row).collect(),
+    pub fn processes<'a>(
+        &'a self,
+        id: &'a str,
+        options: &'a str,
+    ) -> BoxFuture<'a, Result<Processes, RuntimeError>> {
+        Box::pin(async move {
+            let container = self.container(id)?;
+            container.running("list the container's processes")?;
+            let columns = columns(options)?;
+            let cgroups = self.inner.cgroups.clone();
+            blocking("list the container's processes", move || {
+                let now = Moment::read();
+                let mut pids = cgroups.processes(&container.record.cgroup);
+                pids.sort_unstable();
+                pids.dedup();
+                let processes = pids.into_iter().filter_map(Process::read);
+                let row = |process: Process| -> Vec<String> {
+                    columns.iter().map(|(_, _, text)| text(&process, &now)).collect()
+                };
+                Ok(Processes {
+                    titles: columns.iter().map(|(_, title, _)| (*title).to_owned()).collect(),
+                    rows: processes.map(row).collect(),
+                })
             })
+            .await
         })
-        .await
     }
 }
 

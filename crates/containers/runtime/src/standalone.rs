@@ -12,15 +12,16 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 
+use futures::future::BoxFuture;
 use interfaces::runtime::{ContainerConfig, RuntimeError};
 use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
+use registry::{ExecutionConfig, ImageConfig};
 use types::{Labels, VolumeOptions};
 
 use crate::container::Phase;
-use crate::image::{ExecutionConfig, ImageConfig};
 use crate::record::{SETTINGS, Standalone};
 use crate::spec::{Program, Sources, resolve_program};
-use crate::{Attach, ContainerRuntime, Inner, Limits, Reader, Volume, Writer, operate, sweep};
+use crate::{Attach, ContainerRuntime, Inner, Limits, Reader, Volume, Writer, operate};
 
 /// Everything needed to make a standalone container, or to prepare one of its runs.
 #[derive(Clone, Debug, Default)]
@@ -53,69 +54,87 @@ pub struct StandaloneConfig {
 impl ContainerRuntime {
     /// Makes the container with its layer and `settings`, all or nothing, and fills its empty
     /// volumes from the image.
-    pub async fn make(
-        &self,
-        config: &StandaloneConfig,
+    pub fn make<'a>(
+        &'a self,
+        config: &'a StandaloneConfig,
         settings: Vec<u8>,
-    ) -> Result<(), RuntimeError> {
-        // Until the container holds its layers nobody may sweep them.
-        let kept = sweep::keep_layers(&self.inner).await;
-        let (inner, config) = (Arc::clone(&self.inner), config.clone());
-        blocking("create the container", move || {
-            let _kept = kept;
-            make::make(&inner, &config, &settings)
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            // Until the container holds its layers nobody may sweep them.
+            let kept = self.inner.images.keep_layers().await;
+            let (inner, config) = (Arc::clone(&self.inner), config.clone());
+            blocking("create the container", move || {
+                let _kept = kept;
+                make::make(&inner, &config, &settings)
+            })
+            .await
         })
-        .await
     }
 
     /// Replaces the settings atomically.
-    pub async fn save_settings(&self, id: &str, settings: Vec<u8>) -> Result<(), RuntimeError> {
-        let container = self.container(id)?;
-        blocking("save the container's settings", move || {
-            let _alone = container.shared.saving.lock().unwrap_or_else(PoisonError::into_inner);
-            container.record.save_file(&container.dir.join(SETTINGS), &settings)
+    pub fn save_settings<'a>(
+        &'a self,
+        id: &'a str,
+        settings: Vec<u8>,
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            let container = self.container(id)?;
+            blocking("save the container's settings", move || {
+                let _alone = container.shared.saving.lock().unwrap_or_else(PoisonError::into_inner);
+                container.record.save_file(&container.dir.join(SETTINGS), &settings)
+            })
+            .await
         })
-        .await
     }
 
     /// Ids and settings of all standalone containers. After a power cut the settings of one that
     /// is not durable may be empty or cut short.
-    pub async fn standalone_settings(&self) -> Result<Vec<(String, Vec<u8>)>, RuntimeError> {
-        let (step, all) = ("read the containers' settings", self.inner.all_containers());
-        blocking(step, move || {
-            let mut found = Vec::new();
-            for container in all.iter().filter(|one| one.record.standalone().is_some()) {
-                let path = container.dir.join(SETTINGS);
-                let settings = match std::fs::read(&path) {
-                    Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-                    read => read.map_err(io_failed(step, &path))?,
-                };
-                found.push((container.record.id.clone(), settings));
-            }
-            Ok(found)
+    pub fn standalone_settings(
+        &self,
+    ) -> BoxFuture<'_, Result<Vec<(String, Vec<u8>)>, RuntimeError>> {
+        Box::pin(async move {
+            let (step, all) = ("read the containers' settings", self.inner.all_containers());
+            blocking(step, move || {
+                let mut found = Vec::new();
+                for container in all.iter().filter(|one| one.record.standalone().is_some()) {
+                    let path = container.dir.join(SETTINGS);
+                    let settings = match std::fs::read(&path) {
+                        Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+                        read => read.map_err(io_failed(step, &path))?,
+                    };
+                    found.push((container.record.id.clone(), settings));
+                }
+                Ok(found)
+            })
+            .await
         })
-        .await
     }
 
     /// Prepares a run, counted from 1, of a container that does not run; it is `Created` then.
     /// A run whose program was never executed may be prepared again.
-    pub async fn arm(&self, config: &StandaloneConfig, run: u64) -> Result<(), RuntimeError> {
-        let (id, config) = (&config.container.id, config.clone());
-        let last = self.container(id)?;
-        if last.phase().has_ended() {
-            // The event of its end comes before those of the next run.
-            last.wait_for(Phase::has_ended).await;
-        }
-        self.in_turn(arm::STEP, id, move |inner, last| arm::arm(inner, last, config, run)).await
+    pub fn arm<'a>(
+        &'a self,
+        config: &'a StandaloneConfig,
+        run: u64,
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            let (id, config) = (&config.container.id, config.clone());
+            let last = self.container(id)?;
+            if last.phase().has_ended() {
+                // The event of its end comes before those of the next run.
+                last.wait_for(Phase::has_ended).await;
+            }
+            self.in_turn(arm::STEP, id, move |inner, last| arm::arm(inner, last, config, run)).await
+        })
     }
 
     /// Starts the container with these clients attached, which miss none of its output.
-    pub async fn start_attached(
-        &self,
-        id: &str,
+    pub fn start_attached<'a>(
+        &'a self,
+        id: &'a str,
         clients: Vec<Attach>,
-    ) -> Result<Vec<(Reader, Writer)>, RuntimeError> {
-        operate::start(&self.inner, id, clients).await
+    ) -> BoxFuture<'a, Result<Vec<(Reader, Writer)>, RuntimeError>> {
+        Box::pin(async move { operate::start(&self.inner, id, clients).await })
     }
 }
 
@@ -151,7 +170,7 @@ impl Sources for HeldSources<'_> {
 
     fn image(&self, reference: &str) -> Result<Vec<String>, RuntimeError> {
         let other = || refused(arm::STEP, format!("it was not made with image {reference}"));
-        self.inner.store.layer_links(self.images.get(reference).ok_or_else(other)?)
+        self.inner.images.layer_links(self.images.get(reference).ok_or_else(other)?)
     }
 
     fn api(&self) -> PathBuf {

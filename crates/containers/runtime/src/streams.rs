@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::io_failed;
 use shim::proto::{Attach, Decoder, PIECE_BYTES_MAX, Report, Request};
@@ -91,22 +92,24 @@ async fn read_ahead(program: Arc<Container>, mut stream: OwnedReadHalf, to: mpsc
 
 impl Reader {
     /// `None`: the connection has ended.
-    pub async fn next(&mut self) -> Option<StreamEvent> {
-        loop {
-            match self.decoder.next_report().ok()? {
-                Some(Report::Output { stderr, bytes }) => {
-                    return Some(StreamEvent::Output { stderr, bytes: bytes.into() });
+    pub fn next(&mut self) -> BoxFuture<'_, Option<StreamEvent>> {
+        Box::pin(async move {
+            loop {
+                match self.decoder.next_report().ok()? {
+                    Some(Report::Output { stderr, bytes }) => {
+                        return Some(StreamEvent::Output { stderr, bytes: bytes.into() });
+                    }
+                    Some(Report::Lagged { bytes }) => return Some(StreamEvent::Missed(bytes)),
+                    Some(Report::Exited { code, .. } | Report::Failed { code, .. }) => {
+                        // Whoever reads this asks for the exit code next.
+                        self.program.wait_for(Phase::has_ended).await;
+                        return Some(StreamEvent::Ended(code));
+                    }
+                    Some(_) => {}
+                    None => self.decoder.push(&self.pieces.recv().await?),
                 }
-                Some(Report::Lagged { bytes }) => return Some(StreamEvent::Missed(bytes)),
-                Some(Report::Exited { code, .. } | Report::Failed { code, .. }) => {
-                    // Whoever reads this asks for the exit code next.
-                    self.program.wait_for(Phase::has_ended).await;
-                    return Some(StreamEvent::Ended(code));
-                }
-                Some(_) => {}
-                None => self.decoder.push(&self.pieces.recv().await?),
             }
-        }
+        })
     }
 }
 
@@ -119,11 +122,13 @@ impl Writer {
     ///
     /// # Errors
     /// The program has ended.
-    pub async fn type_in(&mut self, bytes: &[u8]) -> std::io::Result<()> {
-        for piece in bytes.chunks(PIECE_BYTES_MAX) {
-            self.send(Request::Input(piece.to_vec())).await?;
-        }
-        Ok(())
+    pub fn type_in<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, std::io::Result<()>> {
+        Box::pin(async move {
+            for piece in bytes.chunks(PIECE_BYTES_MAX) {
+                self.send(Request::Input(piece.to_vec())).await?;
+            }
+            Ok(())
+        })
     }
 
     /// Nobody is there any more for the program and what it has started: they are told as by a
@@ -131,19 +136,21 @@ impl Writer {
     ///
     /// # Errors
     /// The program has ended.
-    pub async fn hang_up(&mut self) -> std::io::Result<()> {
-        self.send(Request::HangUp).await
+    pub fn hang_up(&mut self) -> BoxFuture<'_, std::io::Result<()>> {
+        Box::pin(async move { self.send(Request::HangUp).await })
     }
 
     /// This client has no more input.
     ///
     /// # Errors
     /// The program has ended.
-    pub async fn close(&mut self) -> std::io::Result<()> {
-        if self.stays_open {
-            return Ok(());
-        }
-        self.send(Request::CloseInput).await
+    pub fn close(&mut self) -> BoxFuture<'_, std::io::Result<()>> {
+        Box::pin(async move {
+            if self.stays_open {
+                return Ok(());
+            }
+            self.send(Request::CloseInput).await
+        })
     }
 }
 

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use futures::future::BoxFuture;
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::blocking;
 
@@ -57,21 +58,23 @@ pub struct InterfaceUsage {
 
 impl ContainerRuntime {
     /// `None`: the container does not run.
-    pub async fn usage(&self, id: &str) -> Result<Option<Usage>, RuntimeError> {
-        let container = self.container(id)?;
-        let Phase::Running { pid, .. } = container.phase() else { return Ok(None) };
-        let cgroups = self.inner.cgroups.clone();
-        blocking("read what the container uses", move || {
-            let group = Group(cgroups.dirs(&container.record.cgroup));
-            let interfaces = read(Path::new(&format!("/proc/{pid}/net/dev")));
-            Ok(Some(Usage {
-                node_ns: node_time(&read(Path::new("/proc/stat"))),
-                interfaces: interfaces_of(&interfaces),
-                is_unified: cgroups.is_unified(),
-                ..if cgroups.is_unified() { group.second() } else { group.first() }
-            }))
+    pub fn usage<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Usage>, RuntimeError>> {
+        Box::pin(async move {
+            let container = self.container(id)?;
+            let Phase::Running { pid, .. } = container.phase() else { return Ok(None) };
+            let cgroups = self.inner.cgroups.clone();
+            blocking("read what the container uses", move || {
+                let group = Group(cgroups.dirs(&container.record.cgroup));
+                let interfaces = read(Path::new(&format!("/proc/{pid}/net/dev")));
+                Ok(Some(Usage {
+                    node_ns: node_time(&read(Path::new("/proc/stat"))),
+                    interfaces: interfaces_of(&interfaces),
+                    is_unified: cgroups.is_unified(),
+                    ..if cgroups.is_unified() { group.second() } else { group.first() }
+                }))
+            })
+            .await
         })
-        .await
     }
 }
 

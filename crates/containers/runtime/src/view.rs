@@ -9,8 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::Stream;
-use interfaces::runtime::RuntimeError;
+use futures::future::BoxFuture;
+use images::chunks::pieces;
+use images::init::Lower;
+use images::tree::{TreePart, write_seen};
+use interfaces::runtime::{BoxStream, RuntimeError};
 use interfaces::runtime_errors::{blocking, io_failed, refused};
 use shim::process::ProcessIdentity;
 use shim::view::{Access, Scope, View};
@@ -18,53 +21,60 @@ use shim::view::{Access, Scope, View};
 use crate::container::{Container, Phase};
 use crate::copy::checked;
 use crate::image::diff;
-use crate::image::init::Lower;
-use crate::image::tree::{TreePart, write_seen};
 use crate::operate::SHIM_END_LIMIT;
 use crate::record::ContainerRecord;
-use crate::save::pieces;
 use crate::standalone::INIT_LAYER;
 use crate::{ContainerRuntime, Inner};
 
 impl ContainerRuntime {
     /// Paths that differ from the image, sorted: 0 is changed, 1 added, 2 deleted.
-    pub async fn changes(&self, id: &str) -> Result<Vec<(String, u8)>, RuntimeError> {
-        let (container, inner) = (self.container(id)?, Arc::clone(&self.inner));
-        let view = self.view(&container, Scope::Layer).await?;
-        blocking(STEP, move || {
-            let layers = inner.image_layers(&container.record)?;
-            let mut changes = Lower::open(&inner.store, &layers, &container.dir.join(INIT_LAYER))
-                .and_then(|lower| diff::changes(&view.root, &lower))
-                .map_err(io_failed(STEP, &container.dir))?;
-            if container.record.standalone().is_none() {
-                // A task's container has no init layer for them.
-                changes.retain(|(path, _)| !MOUNT_POINTS.contains(&path.as_str()));
-                if !changes.iter().any(|(path, _)| path.starts_with("/etc/")) {
-                    changes.retain(|(path, _)| path != "/etc");
+    pub fn changes<'a>(
+        &'a self,
+        id: &'a str,
+    ) -> BoxFuture<'a, Result<Vec<(String, u8)>, RuntimeError>> {
+        Box::pin(async move {
+            let (container, inner) = (self.container(id)?, Arc::clone(&self.inner));
+            let view = self.view(&container, Scope::Layer).await?;
+            blocking(STEP, move || {
+                let layers = inner.image_layers(&container.record)?;
+                let mut changes =
+                    Lower::open(&inner.images, &layers, &container.dir.join(INIT_LAYER))
+                        .and_then(|lower| diff::changes(&view.root, &lower))
+                        .map_err(io_failed(STEP, &container.dir))?;
+                if container.record.standalone().is_none() {
+                    // A task's container has no init layer for them.
+                    changes.retain(|(path, _)| !MOUNT_POINTS.contains(&path.as_str()));
+                    if !changes.iter().any(|(path, _)| path.starts_with("/etc/")) {
+                        changes.retain(|(path, _)| path != "/etc");
+                    }
                 }
-            }
-            Ok(changes)
+                Ok(changes)
+            })
+            .await
         })
-        .await
     }
 
     /// An archive of the container's root file system, without what is mounted into it.
-    pub async fn export(
-        &self,
-        id: &str,
-    ) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + use<>, RuntimeError> {
-        let root = self.view(&self.container(id)?, Scope::Rootfs).await?.root;
-        let seen = checked("export the container", TreePart::whole(root)).await?;
-        Ok(pieces(Box::new(move |out| write_seen(seen, out))))
+    pub fn export<'a>(
+        &'a self,
+        id: &'a str,
+    ) -> BoxFuture<'a, Result<BoxStream<io::Result<Bytes>>, RuntimeError>> {
+        Box::pin(async move {
+            let root = self.view(&self.container(id)?, Scope::Rootfs).await?.root;
+            let seen = checked("export the container", TreePart::whole(root)).await?;
+            Ok(pieces(Box::new(move |out| write_seen(seen, out))))
+        })
     }
 
     /// Bytes of the files in the container's own layer; zero for what cannot be read.
-    pub async fn layer_size(&self, id: &str) -> u64 {
-        let Ok(container) = self.container(id) else { return 0 };
-        let Ok(view) = self.view(&container, Scope::Layer).await else { return 0 };
-        let measured =
-            tokio::task::spawn_blocking(move || safefs::size(&safefs::fd_path(&view.root)));
-        measured.await.unwrap_or_default()
+    pub fn layer_size<'a>(&'a self, id: &'a str) -> BoxFuture<'a, u64> {
+        Box::pin(async move {
+            let Ok(container) = self.container(id) else { return 0 };
+            let Ok(view) = self.view(&container, Scope::Layer).await else { return 0 };
+            let measured =
+                tokio::task::spawn_blocking(move || safefs::size(&safefs::fd_path(&view.root)));
+            measured.await.unwrap_or_default()
+        })
     }
 
     /// For writing the caller holds the lock of the container's layer.
@@ -105,7 +115,7 @@ impl Inner {
     ) -> Result<Vec<String>, RuntimeError> {
         match record.standalone().and_then(|own| own.images.get(&record.image_id)) {
             Some(layers) => Ok(layers.clone()),
-            None => Ok(self.image(&record.image_id)?.layers),
+            None => Ok(self.images.get(&record.image_id)?.layers),
         }
     }
 }

@@ -148,7 +148,7 @@ impl Cache {
         let mut index = Index::default();
         for (key, row) in database::read(&dir) {
             match row {
-                Row::Step { layers, stamps, usage } => match runtime.pin(layers).await {
+                Row::Step { layers, stamps, usage } => match runtime.images().pin(layers).await {
                     Ok(snapshot) => drop(
                         index
                             .records
@@ -248,7 +248,7 @@ impl Cache {
     /// Deletes first: on a full disk nothing can be written before there is room. Blocks.
     fn save(&self) -> Result<()> {
         let _alone = locked(&self.saving);
-        self.runtime.sweep_layers();
+        self.runtime.images().sweep_layers();
         self.sweep_folders()?;
         let (rows, has_new_layers) = {
             let mut index = locked(&self.index);
@@ -258,8 +258,11 @@ impl Cache {
                 std::mem::take(&mut index.has_new_layers),
             )
         };
-        let synced =
-            if has_new_layers { self.runtime.sync_layers().map_err(Failure::new) } else { Ok(()) };
+        let synced = if has_new_layers {
+            self.runtime.images().sync_layers().map_err(Failure::new)
+        } else {
+            Ok(())
+        };
         synced.and_then(|()| database::write(&self.dir, &rows)).inspect_err(|_| {
             let mut index = locked(&self.index);
             index.unsaved.extend(rows.into_iter().map(|(_, key)| key));

@@ -129,7 +129,7 @@ impl<'a> Build<'a> {
         into: Tree,
         vertex: &Vertex,
     ) -> Result<Tree> {
-        let room_bytes = self.runtime().free_bytes();
+        let room_bytes = self.runtime().images().free_bytes();
         self.job
             .back_channel()?
             .receive((directory, filter), into.clone(), room_bytes, vertex)
@@ -249,8 +249,13 @@ impl<'a> Build<'a> {
             .await?
             .map(|token| format!("Bearer {token}"));
         let login = self.secret_text(&format!("HTTP_AUTH_HEADER_{host}")).await?.or(token);
-        let (content, modified) =
-            self.runtime().download_with(url, login).await.map_err(Failure::new)?;
+        let (content, modified) = self
+            .runtime()
+            .images()
+            .registry()
+            .download_with(url, login)
+            .await
+            .map_err(Failure::new)?;
         let tree = self.save(content, name, checksum, vertex).await?;
         std::fs::File::open(tree.locate(name)?)?.set_modified(modified.unwrap_or(UNIX_EPOCH))?;
         Ok(tree)
@@ -267,7 +272,8 @@ impl<'a> Build<'a> {
         checksum: &str,
         vertex: &Vertex,
     ) -> Result<Tree> {
-        let (tree, room_bytes) = (Tree::scratch(self.runtime())?, self.runtime().free_bytes());
+        let (tree, room_bytes) =
+            (Tree::scratch(self.runtime())?, self.runtime().images().free_bytes());
         let (path, mut hash, mut bytes) =
             (tree.locate(name)?, ring::digest::Context::new(&ring::digest::SHA256), 0);
         let mut file = tokio::io::BufWriter::with_capacity(

@@ -64,7 +64,7 @@ impl Build<'_> {
         let Some(image) = self.runtime().find_image(id).await.map_err(Failure::new)? else {
             return Ok(None);
         };
-        let snapshot = self.runtime().pin_image(id).await.map_err(Failure::new)?;
+        let snapshot = self.runtime().images().pin_image(id).await.map_err(Failure::new)?;
         Ok(Some(Outcome::Image { config_json: image.config_json, snapshot }))
     }
 

@@ -33,7 +33,7 @@ impl Build<'_> {
             dir: &tree.root,
             login: self.git_login(&remote, url_login).await?,
             agent: agent.as_ref().map(AgentSocket::short_path),
-            has_disk_space: &|| self.runtime().free_bytes() > 0,
+            has_disk_space: &|| self.runtime().images().free_bytes() > 0,
         };
         git.check_out(&remote, source).await?;
         let ids = git.run(&["rev-parse", "HEAD", "FETCH_HEAD"]).await?;

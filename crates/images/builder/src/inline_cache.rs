@@ -85,6 +85,7 @@ impl Build<'_> {
         for (count, stamp) in (1..).zip(&stamps) {
             let snapshot = self
                 .runtime()
+                .images()
                 .pin(whole.layers()[..base + count].to_vec())
                 .await
                 .map_err(Failure::new)?;

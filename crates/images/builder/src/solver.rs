@@ -313,6 +313,7 @@ impl<'a> Solver<'a> {
             (
                 self.build
                     .runtime()
+                    .images()
                     .pin([base.snapshot.layers(), &[layer]].concat())
                     .await
                     .map_err(Failure::new)?,
@@ -353,7 +354,7 @@ impl<'a> Solver<'a> {
                 for source in &copy.sources {
                     trees.push(self.tree(source.step).await?);
                 }
-                let room_bytes = runtime.free_bytes();
+                let room_bytes = runtime.images().free_bytes();
                 Box::new(move |into| copy::copy(into, &copy, &trees, room_bytes))
             }
         };

@@ -33,7 +33,7 @@ impl Tree {
 
     /// An empty one that goes with its last clone. Users of a container may read it.
     pub(crate) fn scratch(runtime: &ContainerRuntime) -> Result<Self> {
-        let dir = runtime.scratch().map_err(Failure::new)?;
+        let dir = runtime.images().scratch().map_err(Failure::new)?;
         set_mode(dir.path(), 0o755)?;
         Ok(Self::new(dir.path().to_owned(), dir))
     }

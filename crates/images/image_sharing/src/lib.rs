@@ -198,7 +198,9 @@ impl ImageSharing {
         }
         self.fetch_shared(&record).await?;
         match reference.contains('@') {
-            true => self.runtime.add_image_digest(&record.id, reference).await.map(|()| true),
+            true => {
+                self.runtime.images().add_image_digest(&record.id, reference).await.map(|()| true)
+            }
             false => self.take_name(&record).await.map(|()| true),
         }
     }
@@ -229,7 +231,10 @@ impl ImageSharing {
     }
 
     async fn registry_has(&self, reference: &str, login: Option<RegistryAuth>) -> bool {
-        matches!(timeout(REGISTRY_MAX, self.runtime.look_up(reference, login)).await, Ok(Ok(_)))
+        matches!(
+            timeout(REGISTRY_MAX, self.runtime.images().registry().look_up(reference, login)).await,
+            Ok(Ok(_))
+        )
     }
 
     async fn provide_for_task(

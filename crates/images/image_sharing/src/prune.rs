@@ -32,7 +32,7 @@ impl ImageSharing {
         let spares = self.spare_images();
         let mut released = Vec::new();
         let mut silent = BTreeSet::new();
-        for id in self.runtime.unused_images(among, all) {
+        for id in self.runtime.images().unused_images(among, all) {
             if spares.iter().any(|spare| spare.id == id) {
                 continue;
             }
@@ -50,7 +50,7 @@ impl ImageSharing {
                 }
             }
         }
-        let pruned = self.runtime.prune_images(&released, all).await?;
+        let pruned = self.runtime.images().prune_images(&released, all).await?;
         let deleted = pruned.0.iter().filter_map(|line| line.strip_prefix("Deleted: "));
         let noted = self.ledger.change(|ledger| deleted.for_each(|id| ledger.forget(id)));
         // The images are gone, but a full disk may not have their space back yet.

@@ -99,7 +99,7 @@ impl ImageSharing {
         if self.is_shared(&image) {
             self.note_received(record).await?;
         }
-        self.runtime.tag_image(&record.id, &record.name).await.map(drop)
+        self.runtime.images().tag_image(&record.id, &record.name).await.map(drop)
     }
 
     async fn tidy_images(&self) {

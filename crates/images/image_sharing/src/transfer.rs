@@ -139,7 +139,7 @@ impl ImageSharing {
             let noted = self.ledger.change(|ledger| _ = ledger.pulled.insert(offer.id.clone()));
             noted.await.map_err(io::Error::other)?;
         }
-        self.runtime.take_image(offer, fetch).await.map_err(io::Error::other)?;
+        self.runtime.images().take_image(offer, fetch).await.map_err(io::Error::other)?;
         tracing::info!(image, "image fetched from another node");
         // Before the link ends: the next node in line then fetches from this one.
         if let Err(fault) = self.cluster.report_image(Report::Fetched(image.to_owned())).await {
@@ -153,9 +153,11 @@ impl ImageSharing {
         let offer = send_result(stream, self.make_offer(image)).await?;
         while let (Ok(layer), Ok(offer)) = (timeout(WAIT_MAX, stream.read_u32()).await?, &offer) {
             if layer == VERIFY {
-                return send_result(stream, self.runtime.verify_image(&offer.id)).await.map(drop);
+                return send_result(stream, self.runtime.images().verify_image(&offer.id))
+                    .await
+                    .map(drop);
             }
-            let pieces = self.runtime.send_layer(&offer.id, layer as usize).await;
+            let pieces = self.runtime.images().send_layer(&offer.id, layer as usize).await;
             let mut pieces = pieces.map_err(io::Error::other)?;
             while let Some(piece) = pieces.next().await.transpose()? {
                 if !piece.is_empty() {
@@ -175,7 +177,7 @@ impl ImageSharing {
             false => image.contains('@') || !self.is_copy_from_worker(found),
         };
         match self.runtime.find_image(image).await? {
-            Some(found) if may_send(&found) => self.runtime.offer_image(&found.id).await,
+            Some(found) if may_send(&found) => self.runtime.images().offer_image(&found.id).await,
             _ => Err(RuntimeError::ImageMissing {
                 reference: image.to_owned(),
                 detail: String::new(),

@@ -11,24 +11,26 @@ use std::path::{Path, PathBuf};
 
 use interfaces::runtime::{ImageProgress, RuntimeError};
 use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
+use registry::digest_of;
+use registry::manifest::{Descriptor, Manifest, ManifestIndex, choose_platform};
+use registry::parse_name;
+use registry::{DOCUMENT_BYTES_MAX, ImageConfig};
 use serde::Deserialize;
 
-use super::compression::{Compression, decompress};
-use super::digest::{HashingReader, digest_of};
-use super::manifest::{Descriptor, Manifest, ManifestIndex, choose_platform};
-use super::reference::parse_name;
-use super::room::Room;
-use super::store::ImageStore;
-use super::store::layers::{LayerPosition, StoredLayer, places};
-use super::tape::{Kind, Source, Tape};
-use super::{DOCUMENT_BYTES_MAX, ImageConfig, StoredImage};
+use crate::StoredImage;
+use crate::compression::{Compression, decompress};
+use crate::digest::HashingReader;
+use crate::room::Room;
+use crate::store::DiskStore;
+use crate::store::layers::{LayerPosition, StoredLayer, places};
+use crate::tar::{Kind, Source, Tape};
 
 /// Tells how far a load is.
 pub(crate) type Progress<'a> = dyn FnMut(ImageProgress) + 'a;
 
 /// Loads every image of the archive in `path`, a file of ours inside an ingest directory.
 pub(crate) fn load(
-    store: &ImageStore,
+    store: &DiskStore,
     path: &Path,
     progress: &mut Progress<'_>,
 ) -> Result<Vec<StoredImage>, RuntimeError> {
@@ -127,7 +129,7 @@ fn oci_manifest(
 }
 
 fn add(
-    store: &ImageStore,
+    store: &DiskStore,
     index: &Index,
     found: ArchivedImage,
     progress: &mut Progress<'_>,
@@ -176,7 +178,7 @@ fn add(
 
 /// `entry` is the layer's name in the archive and, where that says it, the digest of its bytes.
 fn add_layer(
-    store: &ImageStore,
+    store: &DiskStore,
     index: &Index,
     place: &LayerPosition,
     (entry, digest): (&str, Option<&str>),
@@ -341,7 +343,7 @@ fn normal(reference: &str) -> Result<String, RuntimeError> {
     name.tagged().ok_or_else(|| invalid("archive", format!("{reference} has no tag")))
 }
 
-pub(super) fn blob_path(digest: &str) -> String {
+pub(crate) fn blob_path(digest: &str) -> String {
     format!("blobs/{}", digest.replace(':', "/"))
 }
 
@@ -349,10 +351,10 @@ fn parse<T: serde::de::DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, 
     serde_json::from_slice(bytes).map_err(|error| invalid("archive", format!("{what}: {error}")))
 }
 
-pub(super) const DOCKER_MANIFEST: &str = "manifest.json";
-pub(super) const OCI_INDEX: &str = "index.json";
+pub(crate) const DOCKER_MANIFEST: &str = "manifest.json";
+pub(crate) const OCI_INDEX: &str = "index.json";
 const CONTAINERD_NAME: &str = "io.containerd.image.name";
-pub(super) const REF_NAME: &str = "org.opencontainers.image.ref.name";
+pub(crate) const REF_NAME: &str = "org.opencontainers.image.ref.name";
 
 /// An archive of hundreds of images has fewer.
 const ENTRIES_MAX: usize = 100_000;

@@ -15,10 +15,10 @@ use std::rc::Rc;
 use nix::fcntl::{OFlag, open};
 use nix::sys::stat::{FileStat, Mode};
 
-use super::files::{OPAQUE, attribute, find_at, is_dir, is_whiteout};
+use crate::files::{OPAQUE, attribute, find_at, is_dir, is_whiteout};
 
 /// Directories of layers, the highest first.
-pub(super) struct Below {
+pub(crate) struct Below {
     layers: Rc<Vec<OwnedFd>>,
     /// Directory of the last lookup, kept because most lookups are for its neighbours.
     last: RefCell<Option<(PathBuf, Rc<Vec<OwnedFd>>)>>,
@@ -26,7 +26,7 @@ pub(super) struct Below {
 
 impl Below {
     /// `layers` are their directories, lowest first.
-    pub(super) fn open(layers: &[PathBuf]) -> io::Result<Self> {
+    pub(crate) fn open(layers: &[PathBuf]) -> io::Result<Self> {
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let open = |path: &PathBuf| Ok(open(path, flags, Mode::empty())?);
         let layers = layers.iter().rev().map(open).collect::<io::Result<Vec<_>>>()?;
@@ -34,7 +34,7 @@ impl Below {
     }
 
     /// Finds the entry at `path`; a link is found itself, not its target.
-    pub(super) fn find(&self, path: &Path) -> io::Result<Option<(OwnedFd, FileStat)>> {
+    pub(crate) fn find(&self, path: &Path) -> io::Result<Option<(OwnedFd, FileStat)>> {
         let Some(name) = path.file_name() else { return Ok(None) };
         for directory in self.directory(path.parent().unwrap_or(Path::new("")))?.iter() {
             match find_at(directory, name)? {
@@ -47,7 +47,7 @@ impl Below {
     }
 
     /// Names that any layer has in a directory, also those that a higher one hides.
-    pub(super) fn names(&self, path: &Path) -> io::Result<BTreeSet<OsString>> {
+    pub(crate) fn names(&self, path: &Path) -> io::Result<BTreeSet<OsString>> {
         let mut names = BTreeSet::new();
         for layer in self.directory(path)?.iter() {
             names.extend(safefs::names(layer)?);

@@ -1,20 +1,25 @@
-//! Bytes that arrive in pieces, for blocking code.
+//! Connects async byte streams with the blocking code that reads and writes archives.
 //!
-//! Owns: what is left of the last piece. Does not know: where the pieces come from.
-//! Invariant: a sender that goes away is the end; one that says why it stops is an error.
+//! [`feed`] and [`ChunkReader`] bring a stream to a blocking reader, for which a dropped sender is the
+//! end of the input. [`pieces`] turns a blocking writer into a stream. Both use bounded channels, so
+//! a slow peer holds back one thread and a few buffers.
 
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 
 use bytes::{Buf, Bytes};
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use interfaces::runtime::BoxStream;
 use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 
-pub(crate) struct ChunkReader {
+pub struct ChunkReader {
     receiver: mpsc::Receiver<io::Result<Bytes>>,
     chunk: Bytes,
 }
 
 impl ChunkReader {
-    pub(crate) fn new(receiver: mpsc::Receiver<io::Result<Bytes>>) -> Self {
+    pub fn new(receiver: mpsc::Receiver<io::Result<Bytes>>) -> Self {
         Self { receiver, chunk: Bytes::new() }
     }
 }
@@ -32,3 +37,74 @@ impl Read for ChunkReader {
         Ok(count)
     }
 }
+
+/// Work of a thread that writes.
+pub type Writing = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
+
+/// Runs `write` in a thread and streams its output as it comes.
+pub fn pieces(write: Writing) -> BoxStream<io::Result<Bytes>> {
+    let (sender, receiver) = mpsc::channel(OUTPUT_PIECES_MAX);
+    tokio::task::spawn_blocking(move || {
+        let mut pieces = Pieces { sender, piece: Vec::with_capacity(PIECE_BYTES) };
+        if let Err(error) = write(&mut pieces).and_then(|()| pieces.flush()) {
+            // Half an archive is none: the reader is told.
+            let _ = pieces.sender.blocking_send(Err(error));
+        }
+    });
+    Box::pin(ReceiverStream::new(receiver))
+}
+
+/// Sends what is written in pieces.
+struct Pieces {
+    sender: mpsc::Sender<io::Result<Bytes>>,
+    piece: Vec<u8>,
+}
+
+impl Write for Pieces {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let room = PIECE_BYTES - self.piece.len();
+        let count = room.min(bytes.len());
+        self.piece.extend_from_slice(&bytes[..count]);
+        if count == room {
+            self.flush()?;
+        }
+        Ok(count)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        if self.piece.is_empty() {
+            return Ok(());
+        }
+        let piece = std::mem::replace(&mut self.piece, Vec::with_capacity(PIECE_BYTES));
+        let sent = self.sender.blocking_send(Ok(piece.into()));
+        sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
+    }
+}
+
+const PIECE_BYTES: usize = 256 * 1024;
+const OUTPUT_PIECES_MAX: usize = 4;
+
+/// Hands an archive over to a thread, until either is gone.
+pub fn feed(
+    mut archive: BoxStream<io::Result<Bytes>>,
+    sender: mpsc::Sender<io::Result<Bytes>>,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        loop {
+            let next = match tokio::time::timeout(SILENCE_MAX, archive.next()).await {
+                Ok(None) => return,
+                Ok(Some(next)) => next,
+                Err(_) => Err(io::ErrorKind::TimedOut.into()),
+            };
+            let is_over = next.is_err();
+            if sender.send(next).await.is_err() || is_over {
+                return;
+            }
+        }
+    })
+}
+
+pub const PIECES_MAX: usize = 16;
+
+/// Between two pieces of an archive that is sent.
+const SILENCE_MAX: std::time::Duration = std::time::Duration::from_secs(60);

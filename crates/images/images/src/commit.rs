@@ -10,23 +10,25 @@ use std::sync::Arc;
 use base::time::rfc3339_ns;
 use bytes::Bytes;
 use clock::now_ms;
+use futures::future::BoxFuture;
 use interfaces::runtime::{BoxStream, ImageRecord, RuntimeError};
 use interfaces::runtime_errors::{blocking, failed, invalid, refused};
+use registry::digest_of;
+use registry::manifest::architecture;
+use registry::parse_name;
+use registry::{DOCUMENT_BYTES_MAX, ImageConfig};
+use safefs::Root;
 use serde_json::{Map, Value, json};
-use shim::view::{Scope, View};
 use tokio::sync::mpsc;
 
-use crate::ContainerRuntime;
-use crate::copy::{PIECES_MAX, feed};
-use crate::image::chunks::ChunkReader;
-use crate::image::digest::digest_of;
-use crate::image::manifest::architecture;
-use crate::image::reference::parse_name;
-use crate::image::store::ImageStore;
-use crate::image::store::layers::{Loose, places};
-use crate::image::tree::write_own_layer;
-use crate::image::{DOCUMENT_BYTES_MAX, ImageConfig, StoredImage};
-use crate::sweep::{keep_layers, sweep_later};
+use crate::ImageStore;
+use crate::StoredImage;
+use crate::chunks::ChunkReader;
+use crate::chunks::{PIECES_MAX, feed};
+use crate::gc::{LayersKept, keep_layers, sweep_later};
+use crate::store::DiskStore;
+use crate::store::layers::{Loose, places};
+use crate::tree::write_own_layer;
 
 /// Description of an image that is to be made.
 #[derive(Clone, Debug, Default)]
@@ -43,65 +45,68 @@ pub struct NewImage {
     pub platform: String,
 }
 
-impl ContainerRuntime {
-    /// Makes an image of the container's image and its own layer. Volumes are no part of it.
-    pub async fn commit(&self, id: &str, new: NewImage) -> Result<ImageRecord, RuntimeError> {
-        let mut draft = Draft::new(new)?;
-        let (container, layer) = self.inner.lock_layer(id).await?;
-        let kept = keep_layers(&self.inner).await;
-        let view = self.view(&container, Scope::Layer).await?;
-        let inner = Arc::clone(&self.inner);
-        let made = blocking(STEP, move || {
-            let (_held, store, record) = ((layer, kept), &inner.store, &container.record);
-            let layers = inner.image_layers(record)?;
-            let base = match store.find(&record.image_id)? {
-                Some(image) => {
-                    serde_json::from_str(&image.config_json).map_err(|e| failed(STEP, &e))?
-                }
-                // Removed by force: the layers are all that is left of it.
-                None => {
-                    let ids = layers.iter().map(|name| store.digest_of_layer(name));
-                    json!({ "rootfs": { "diff_ids": ids.collect::<Result<Vec<_>, _>>()? } })
-                }
-            };
-            draft.step.insert("created_by".into(), record.shown.command.join(" ").into());
-            draft.record(store, &base, layers, copy_layer(store, view)?)
-        })
-        .await;
-        sweep_later(&self.inner);
-        made
+impl ImageStore {
+    /// Creates an image from a container's writable layer, which is at `upper`. Blocks.
+    ///
+    /// `base_id` and `layers` are the container's image and its layers. `command` goes into the
+    /// history.
+    pub fn commit_layer(
+        &self,
+        _kept: &LayersKept,
+        mut draft: ImageDraft,
+        base_id: &str,
+        layers: Vec<String>,
+        command: &[String],
+        upper: Root,
+    ) -> Result<ImageRecord, RuntimeError> {
+        let store = &self.inner.store;
+        let base = match store.find(base_id)? {
+            Some(image) => {
+                serde_json::from_str(&image.config_json).map_err(|e| failed(STEP, &e))?
+            }
+            // The image was removed by force, so only its layers are left.
+            None => {
+                let ids = layers.iter().map(|name| store.digest_of_layer(name));
+                json!({ "rootfs": { "diff_ids": ids.collect::<Result<Vec<_>, _>>()? } })
+            }
+        };
+        draft.step.insert("created_by".into(), command.join(" ").into());
+        draft.record(store, &base, layers, copy_layer(store, upper)?)
     }
 
     /// Makes an image of one layer from an archive of files, compressed or not.
-    pub async fn import_image(
+    pub fn import_image(
         &self,
         archive: BoxStream<io::Result<Bytes>>,
         new: NewImage,
-    ) -> Result<ImageRecord, RuntimeError> {
-        let draft = Draft::new(new)?;
-        let (kept, store) = (keep_layers(&self.inner).await, Arc::clone(&self.inner.store));
-        let (sender, receiver) = mpsc::channel(PIECES_MAX);
-        let unpacked = blocking(STEP, move || store.unpack_any(&mut ChunkReader::new(receiver)));
-        // Recorded only after this: the reader takes a caller that has gone for the archive's end.
-        let ((), unpacked) = tokio::join!(feed(archive, sender), unpacked);
-        let store = Arc::clone(&self.inner.store);
-        let made = blocking(STEP, move || {
-            let _kept = kept;
-            draft.record(&store, &Value::Null, Vec::new(), unpacked?)
+    ) -> BoxFuture<'_, Result<ImageRecord, RuntimeError>> {
+        Box::pin(async move {
+            let draft = ImageDraft::new(new)?;
+            let (kept, store) = (keep_layers(&self.inner).await, Arc::clone(&self.inner.store));
+            let (sender, receiver) = mpsc::channel(PIECES_MAX);
+            let unpacked =
+                blocking(STEP, move || store.unpack_any(&mut ChunkReader::new(receiver)));
+            // Recorded only after this: the reader takes a caller that has gone for the archive's end.
+            let ((), unpacked) = tokio::join!(feed(archive, sender), unpacked);
+            let store = Arc::clone(&self.inner.store);
+            let made = blocking(STEP, move || {
+                let _kept = kept;
+                draft.record(&store, &Value::Null, Vec::new(), unpacked?)
+            })
+            .await;
+            sweep_later(&self.inner);
+            made
         })
-        .await;
-        sweep_later(&self.inner);
-        made
     }
 }
 
 /// Unpacks the archive of a container's layer while it is written.
-fn copy_layer(store: &ImageStore, view: View) -> Result<(Loose, String), RuntimeError> {
+fn copy_layer(store: &DiskStore, upper: Root) -> Result<(Loose, String), RuntimeError> {
     let (mut reader, writer) = io::pipe().map_err(|error| failed(STEP, &error))?;
     std::thread::scope(|scope| {
         let writing = scope.spawn(|| {
             let mut out = BufWriter::with_capacity(BUFFER_BYTES, writer);
-            write_own_layer(view.root, &mut out).and_then(|()| out.flush())
+            write_own_layer(upper, &mut out).and_then(|()| out.flush())
         });
         let unpacked = store.unpack_any(&mut reader);
         drop(reader);
@@ -116,7 +121,7 @@ fn copy_layer(store: &ImageStore, view: View) -> Result<(Loose, String), Runtime
 }
 
 /// A new image's description, checked before any file is read.
-struct Draft {
+pub struct ImageDraft {
     references: Vec<String>,
     /// Fields of its configuration, which replace those of the image below.
     fields: Map<String, Value>,
@@ -124,8 +129,8 @@ struct Draft {
     step: Map<String, Value>,
 }
 
-impl Draft {
-    fn new(new: NewImage) -> Result<Self, RuntimeError> {
+impl ImageDraft {
+    pub fn new(new: NewImage) -> Result<Self, RuntimeError> {
         let tagged = |name: &String| {
             let digest = || invalid("tag", format!("`{name}` has a digest: write a tag"));
             parse_name(name)?.tagged().ok_or_else(digest)
@@ -156,7 +161,7 @@ impl Draft {
     /// Records the image: `loose` on top of `layers`, whose configuration is `base`.
     fn record(
         self,
-        store: &ImageStore,
+        store: &DiskStore,
         base: &Value,
         mut layers: Vec<String>,
         (loose, diff_id): (Loose, String),

@@ -9,16 +9,16 @@ use std::path::Path;
 
 use safefs::{Mounts, Root, Walk};
 
-use super::files::{OPAQUE, attribute, find_at, is_dir, is_whiteout};
-use super::init::Lower;
-use super::unpack::{PATHS_BYTES_MAX, bad};
+use crate::files::{OPAQUE, attribute, find_at, is_dir, is_whiteout};
+use crate::init::Lower;
+use crate::unpack::{PATHS_BYTES_MAX, bad};
 
 const CHANGED: u8 = 0;
 const ADDED: u8 = 1;
 const DELETED: u8 = 2;
 
 /// Paths with docker's number for their kind of change, sorted.
-pub(crate) fn changes(layer: &Root, Lower(below): &Lower) -> io::Result<Vec<(String, u8)>> {
+pub fn changes(layer: &Root, Lower(below): &Lower) -> io::Result<Vec<(String, u8)>> {
     let mut walk = Walk::new(layer, Mounts::Enter)?;
     let mut found = Vec::new();
     let mut path_bytes = 0;

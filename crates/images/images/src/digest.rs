@@ -5,9 +5,10 @@
 
 use std::io::{self, Read, Write};
 
+use registry::digest_text;
 use ring::digest::{Context, SHA256};
 
-use super::tape::Source;
+use crate::tar::Source;
 
 /// Hashes what passes through.
 pub(crate) struct HashingReader<R> {
@@ -70,17 +71,4 @@ impl Write for Measure {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
-}
-
-/// `sha256:` and the digest of `bytes` in hexadecimal.
-pub(crate) fn digest_of(bytes: &[u8]) -> String {
-    digest_text(ring::digest::digest(&SHA256, bytes).as_ref())
-}
-
-fn digest_text(digest: &[u8]) -> String {
-    let mut text = String::from("sha256:");
-    for byte in digest {
-        text.push_str(&format!("{byte:02x}"));
-    }
-    text
 }

@@ -16,15 +16,15 @@ use nix::fcntl::{AtFlags, OFlag};
 use nix::unistd::linkat;
 use safefs::Root;
 
-use super::compression::decompress;
-use super::files::{Attributes, find_at, is_dir, remove, set_modified};
-use super::room::Room;
-use super::tape::{Entry, Kind, Tape};
-use super::unpack::{attributes, bad, clean_path, create, modified};
+use crate::compression::decompress;
+use crate::files::{Attributes, find_at, is_dir, remove, set_modified};
+use crate::room::Room;
+use crate::tar::{Entry, Kind, Tape};
+use crate::unpack::{attributes, bad, clean_path, create, modified};
 
 /// Unpacks `archive`, compressed or not, into the directory `base` of `root`. All belongs to
 /// `owner` when there is one.
-pub(crate) fn extract(
+pub fn extract(
     archive: impl Read + 'static,
     root: &Root,
     base: &Path,

@@ -12,22 +12,22 @@ use std::path::PathBuf;
 use nix::fcntl::readlinkat;
 use nix::sys::stat::{FileStat, SFlag, UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
-pub(super) use safefs::{attribute, fd_path, find as find_at, is_dir, kind, remove_at as remove};
+pub(crate) use safefs::{attribute, fd_path, find as find_at, is_dir, kind, remove_at as remove};
 
 /// Metadata of an entry: everything that it has besides its content.
 #[derive(Clone, Debug)]
-pub(super) struct Attributes {
-    pub(super) uid: u32,
-    pub(super) gid: u32,
-    pub(super) mode: u32,
-    pub(super) modified: TimeSpec,
+pub(crate) struct Attributes {
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+    pub(crate) mode: u32,
+    pub(crate) modified: TimeSpec,
     /// Extended ones, without those that overlayfs keeps for itself.
-    pub(super) extended: Vec<(Vec<u8>, Vec<u8>)>,
+    pub(crate) extended: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 impl Attributes {
     /// Of what `fd` is, a link or a directory too.
-    pub(super) fn read(fd: &OwnedFd, stat: &FileStat) -> io::Result<Self> {
+    pub(crate) fn read(fd: &OwnedFd, stat: &FileStat) -> io::Result<Self> {
         let mut extended = Vec::new();
         for name in safefs::attribute_names(fd)? {
             if is_allowed(&name)
@@ -46,7 +46,7 @@ impl Attributes {
     }
 
     /// Owner first (it clears set-user-id and capabilities), then the rest; the time is last.
-    pub(super) fn write(&self, fd: &OwnedFd) -> io::Result<()> {
+    pub(crate) fn write(&self, fd: &OwnedFd) -> io::Result<()> {
         safefs::set_owner(fd, self.uid, self.gid)?;
         for (attribute, value) in &self.extended {
             match safefs::set_attribute(fd, attribute, value) {
@@ -62,31 +62,31 @@ impl Attributes {
 }
 
 /// An image must not be able to redirect a lookup by the notes that overlayfs writes to itself.
-pub(super) fn is_allowed(attribute: &[u8]) -> bool {
+pub(crate) fn is_allowed(attribute: &[u8]) -> bool {
     !attribute.starts_with(b"trusted.") && !attribute.starts_with(b"user.overlay.")
 }
 
-pub(super) fn set_modified(parent: &OwnedFd, name: &OsStr, time: TimeSpec) -> io::Result<()> {
+pub(crate) fn set_modified(parent: &OwnedFd, name: &OsStr, time: TimeSpec) -> io::Result<()> {
     Ok(utimensat(parent, name, &time, &time, UtimensatFlags::NoFollowSymlink)?)
 }
 
-pub(super) fn modified(stat: &FileStat) -> TimeSpec {
+pub(crate) fn modified(stat: &FileStat) -> TimeSpec {
     TimeSpec::new(stat.st_mtime, stat.st_mtime_nsec)
 }
 
 /// The sign by which overlayfs hides what lower layers have under a name.
-pub(super) fn is_whiteout(stat: &FileStat) -> bool {
+pub(crate) fn is_whiteout(stat: &FileStat) -> bool {
     kind(stat) == SFlag::S_IFCHR && stat.st_rdev == 0
 }
 
 /// Where the link leads that `fd` is.
-pub(super) fn link_target(fd: &OwnedFd) -> io::Result<PathBuf> {
+pub(crate) fn link_target(fd: &OwnedFd) -> io::Result<PathBuf> {
     Ok(PathBuf::from(readlinkat(fd, "")?))
 }
 
 /// A directory that nothing describes: whatever this process and the parent would give it, it is
 /// root's and everybody may look into it.
-pub(super) fn make_plain_dir(parent: &OwnedFd, name: &OsStr) -> io::Result<OwnedFd> {
+pub(crate) fn make_plain_dir(parent: &OwnedFd, name: &OsStr) -> io::Result<OwnedFd> {
     let dir = safefs::create_dir(parent, name)?;
     safefs::set_owner(&dir, 0, 0)?;
     safefs::set_mode(&dir, 0o755)?;
@@ -94,4 +94,4 @@ pub(super) fn make_plain_dir(parent: &OwnedFd, name: &OsStr) -> io::Result<Owned
 }
 
 /// The mark of a directory of which nothing below is seen.
-pub(super) const OPAQUE: &[u8] = b"trusted.overlay.opaque";
+pub(crate) const OPAQUE: &[u8] = b"trusted.overlay.opaque";

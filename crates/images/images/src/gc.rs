@@ -8,9 +8,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use futures::future::BoxFuture;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
-use crate::Inner;
+use crate::{ImageStore, Inner};
 
 /// The turns of those who collect layers and of the one who looks.
 #[derive(Debug, Default)]
@@ -44,9 +45,27 @@ impl Turns {
 
 /// While it is there no layer is swept; what was asked for meanwhile is done at its end.
 #[derive(Debug)]
-pub(crate) struct LayersKept {
+pub struct LayersKept {
     inner: Arc<Inner>,
     guard: Option<OwnedRwLockReadGuard<()>>,
+}
+
+impl ImageStore {
+    /// Holds off garbage collection until the guard is dropped.
+    pub fn keep_layers(&self) -> BoxFuture<'_, LayersKept> {
+        Box::pin(async move { keep_layers(&self.inner).await })
+    }
+
+    /// Deletes unused layers in the background, as soon as no [`LayersKept`] guard is held.
+    pub fn sweep_later(&self) {
+        sweep_later(&self.inner);
+    }
+
+    /// Empties the trash in the background.
+    pub fn empty_trash_later(&self) {
+        let store = Arc::clone(&self.inner.store);
+        tokio::task::spawn_blocking(move || store.empty_trash());
+    }
 }
 
 /// Waits for a look under way, which is short.

@@ -18,16 +18,18 @@ use nix::fcntl::OFlag;
 use nix::sys::stat::{SFlag, fstat};
 use safefs::{Root, resolve};
 
-use super::below::Below;
-use super::files::{Attributes, is_dir, kind, link_target, make_plain_dir};
-use super::store::ImageStore;
-use crate::hostfiles;
+use crate::ImageStore;
+use crate::below::Below;
+use crate::files::{Attributes, is_dir, kind, link_target, make_plain_dir};
+
+/// The files that are mounted into the `/etc` of every container.
+pub const HOST_FILES: [&str; 3] = ["resolv.conf", "hostname", "hosts"];
 
 /// The layers below a container's own, seen together.
-pub(crate) struct Lower(pub(super) Below);
+pub struct Lower(pub(crate) Below);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PathKind {
+pub enum PathKind {
     Missing,
     Directory,
     Other,
@@ -35,18 +37,15 @@ pub(crate) enum PathKind {
 
 impl Lower {
     /// The layers of an image, and the one in `init` if it is there.
-    pub(crate) fn open(store: &ImageStore, layers: &[String], init: &Path) -> io::Result<Self> {
-        let mut dirs: Vec<PathBuf> = layers.iter().map(|name| store.files_dir(name)).collect();
+    pub fn open(store: &ImageStore, layers: &[String], init: &Path) -> io::Result<Self> {
+        let mut dirs: Vec<PathBuf> =
+            layers.iter().map(|name| store.inner.store.files_dir(name)).collect();
         dirs.extend(init.exists().then(|| init.to_owned()));
         Below::open(&dirs).map(Self)
     }
 
     /// Makes the directory `init` for an image with these layers.
-    pub(crate) fn make_init(
-        store: &ImageStore,
-        layers: &[String],
-        init: &Path,
-    ) -> io::Result<Self> {
+    pub fn make_init(store: &ImageStore, layers: &[String], init: &Path) -> io::Result<Self> {
         let Self(image) = Self::open(store, layers, init)?;
         fs::create_dir(init)?;
         let top: OwnedFd = File::open(init)?.into();
@@ -61,7 +60,7 @@ impl Lower {
         // A directory would hide a link of the image, and all that is behind it.
         if etc.as_ref().is_none_or(|(_, stat)| is_dir(stat)) {
             let dir = make_plain_dir(&top, name)?;
-            for file in hostfiles::NAMES {
+            for file in HOST_FILES {
                 File::create(init.join(name).join(file))?;
             }
             symlink("/proc/mounts", init.join("etc/mtab"))?;
@@ -73,7 +72,7 @@ impl Lower {
     }
 
     /// Makes the directory `init` with those of the mount points that the layers lack.
-    pub(crate) fn make_mount_points(
+    pub fn make_mount_points(
         store: &ImageStore,
         layers: &[String],
         init: &Path,
@@ -115,7 +114,7 @@ impl Lower {
     }
 
     /// Follows links as the container would.
-    pub(crate) fn kind(&self, path: &Path) -> io::Result<PathKind> {
+    pub fn kind(&self, path: &Path) -> io::Result<PathKind> {
         self.kind_of_resolved(&self.resolve(path)?)
     }
 

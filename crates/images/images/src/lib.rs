@@ -1,149 +1,157 @@
-//! The images of this node.
+//! Stores the images of one node, and pulls, pushes, loads and saves them.
 //!
-//! Owns: image records, layer directories, and what is removed when nobody needs it any more.
-//! Does not know: containers; it is told which layers they hold.
-//! Invariant: a layer directory is complete before it gets its name, an image is recorded only
-//! after all its layers are on disk for good, and whatever is not recorded at start is swept away.
+//! [`ImageStore`] is the handle to everything in the data directory's `layers`, `ingest`, `trash`
+//! and `images.redb`. It learns which images and layers are in use through [`ImageUsers`], and
+//! otherwise knows nothing about containers.
+//!
+//! Three rules make the store safe against crashes. A layer's directory gets its final name only
+//! when it is complete. An image is recorded only after all of its layers have been synced to disk.
+//! At startup, anything that is not recorded is deleted.
 
-pub(crate) mod archive;
+mod archive;
 mod below;
-pub(crate) mod chunks;
+pub mod chunks;
+mod commit;
 mod compression;
-pub(crate) mod diff;
-pub(crate) mod digest;
-pub(crate) mod download;
-pub(crate) mod extract;
+pub mod diff;
+mod digest;
+mod export;
+pub mod extract;
 mod files;
-pub(crate) mod init;
-pub(crate) mod login;
-pub(crate) mod lookup;
-pub(crate) mod manifest;
+#[doc(hidden)]
+pub mod fuzzing;
+mod gc;
+mod image;
+pub mod init;
+mod load;
+mod manage;
 mod outline;
-pub(crate) mod proof;
-pub(crate) mod pull;
-pub(crate) mod push;
-mod reach;
-mod redirect;
-pub(crate) mod reference;
-mod retry;
-pub(crate) mod room;
-pub(crate) mod save;
-pub(crate) mod search;
-mod session;
-pub(crate) mod settle;
+mod pull;
+mod push;
+mod reference;
+mod room;
+mod save;
+mod settle;
+mod snapshot;
 mod stack;
-pub(crate) mod store;
-mod tape;
-pub(crate) mod tree;
-pub(crate) mod trust;
-pub(crate) mod unpack;
+mod store;
+mod tar;
+mod transfer;
+pub mod tree;
+mod unpack;
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use base::Timestamp;
-use interfaces::runtime::{ImageRecord, RuntimeError};
-use interfaces::runtime_errors::invalid;
-use serde::{Deserialize, Serialize};
+use interfaces::runtime::RuntimeError;
+use registry::RegistryClient;
 
-/// An image as it is stored.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct StoredImage {
-    pub(crate) id: String,
-    pub(crate) references: Vec<String>,
-    pub(crate) digests: Vec<String>,
-    pub(crate) architecture: String,
-    pub(crate) os: String,
-    pub(crate) size_bytes: u64,
-    pub(crate) created_ms: Option<u64>,
-    pub(crate) config_json: String,
-    /// Names of its layers in the store, lowest first. Earlier releases named each by the digest of
-    /// its archive; these go on serving until the image is pulled or loaded again.
-    pub(crate) layers: Vec<String>,
+pub use crate::commit::{ImageDraft, NewImage};
+pub use crate::gc::LayersKept;
+pub use crate::image::StoredImage;
+pub use crate::push::PushItem;
+use crate::snapshot::Pins;
+pub use crate::snapshot::{Layer, Scratch, Snapshot, pack_directory};
+use crate::store::DiskStore;
+pub use crate::transfer::{ImageOffer, OfferedLayer};
+
+/// Tells the store which images and layers must not be deleted.
+pub trait ImageUsers: Debug + Send + Sync {
+    /// Returns the layers that containers need, even if their image has been removed.
+    fn layers_in_use(&self) -> BTreeSet<String>;
+
+    /// Returns the name of a container that was created from the image.
+    fn container_using(&self, image_id: &str) -> Option<String>;
 }
 
-impl StoredImage {
-    pub(crate) fn record(&self) -> ImageRecord {
-        ImageRecord {
-            id: self.id.clone(),
-            references: self.references.clone(),
-            digests: self.digests.clone(),
-            architecture: self.architecture.clone(),
-            os: self.os.clone(),
-            size_bytes: self.size_bytes,
-            created: self.created_ms.map(Timestamp),
-            config_json: self.config_json.clone(),
-        }
+/// The images of one node. Clones share the same store.
+#[derive(Clone, Debug)]
+pub struct ImageStore {
+    inner: Arc<Inner>,
+}
+
+#[derive(Debug)]
+struct Inner {
+    data_dir: PathBuf,
+    store: Arc<DiskStore>,
+    registry: RegistryClient,
+    users: Arc<dyn ImageUsers>,
+    sweeping: gc::Turns,
+    pins: Pins,
+}
+
+impl ImageStore {
+    /// Opens or creates the store. Blocks.
+    ///
+    /// If the image records are lost, the layers that `recover_layers` returns are kept, so that
+    /// existing containers keep their files while their images are pulled again.
+    pub fn open(
+        data_dir: &Path,
+        registry: RegistryClient,
+        users: Arc<dyn ImageUsers>,
+        recover_layers: &dyn Fn() -> Vec<String>,
+    ) -> Result<Self, RuntimeError> {
+        let inner = Inner {
+            data_dir: data_dir.to_owned(),
+            store: Arc::new(DiskStore::open_for(data_dir, recover_layers)?),
+            registry,
+            users,
+            sweeping: gc::Turns::default(),
+            pins: Pins::default(),
+        };
+        Ok(Self { inner: Arc::new(inner) })
+    }
+
+    /// Returns the client for registry queries that do not involve local images.
+    #[must_use]
+    pub fn registry(&self) -> &RegistryClient {
+        &self.inner.registry
+    }
+
+    /// Finds an image by name, digest or ID, and fails if there is none.
+    pub fn get(&self, reference: &str) -> Result<StoredImage, RuntimeError> {
+        self.inner.image(reference)
+    }
+
+    /// Returns the directory that the paths of [`Self::layer_links`] are relative to.
+    #[must_use]
+    pub fn layers_dir(&self) -> PathBuf {
+        self.inner.store.layers_dir()
+    }
+
+    /// Returns short relative paths of the layers, because mount options must fit in one page.
+    pub fn layer_links(&self, layers: &[String]) -> Result<Vec<String>, RuntimeError> {
+        self.inner.store.layer_links(layers)
+    }
+
+    /// Creates a temporary directory on the store's file system. The next start deletes it.
+    pub fn ingest_path(&self) -> Result<PathBuf, RuntimeError> {
+        self.inner.store.ingest_path()
+    }
+
+    /// Moves a directory to the trash, which garbage collection empties. Blocks.
+    pub fn discard(&self, path: &Path) {
+        self.inner.store.discard(path);
     }
 }
 
-/// Fields of an image's configuration that the runtime needs.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub(crate) struct ImageConfig {
-    #[serde(default)]
-    pub(crate) architecture: String,
-    #[serde(default)]
-    pub(crate) os: String,
-    #[serde(default)]
-    pub(crate) created: Option<String>,
-    #[serde(default)]
-    pub(crate) config: Option<ExecutionConfig>,
-    #[serde(default)]
-    pub(crate) rootfs: RootFs,
-}
-
-/// Defaults for containers of this image.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-pub(crate) struct ExecutionConfig {
-    pub(crate) user: Option<String>,
-    pub(crate) env: Option<Vec<String>>,
-    pub(crate) entrypoint: Option<Vec<String>>,
-    pub(crate) cmd: Option<Vec<String>>,
-    pub(crate) working_dir: Option<String>,
-    pub(crate) stop_signal: Option<String>,
-    pub(crate) healthcheck: Option<types::Healthcheck>,
-    /// Shell that runs commands given as one text, with its arguments: `/bin/bash -c`, for example.
-    pub(crate) shell: Option<Vec<String>>,
-    /// Directories for data; the values are empty.
-    pub(crate) volumes: Option<BTreeMap<PathBuf, serde_json::Value>>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub(crate) struct RootFs {
-    #[serde(default)]
-    pub(crate) diff_ids: Vec<String>,
-}
-
-impl ImageConfig {
-    /// Reads and checks a configuration; layers must be well-formed digests.
-    pub(crate) fn parse(json: &[u8]) -> Result<Self, RuntimeError> {
-        let config: Self = serde_json::from_slice(json)
-            .map_err(|error| invalid("image configuration", error.to_string()))?;
-        if config.rootfs.diff_ids.len() > LAYERS_MAX {
-            return Err(invalid("image configuration", format!("more than {LAYERS_MAX} layers")));
-        }
-        if let Some(bad) = config.rootfs.diff_ids.iter().find(|id| !is_digest(id)) {
-            return Err(invalid("image configuration", format!("{bad:?} is not a layer's digest")));
-        }
-        Ok(config)
+impl Inner {
+    fn image(&self, reference: &str) -> Result<StoredImage, RuntimeError> {
+        self.store.find(reference)?.ok_or_else(|| RuntimeError::ImageMissing {
+            reference: reference.to_owned(),
+            detail: String::new(),
+        })
     }
 
-    /// Creation time in milliseconds, when it is given and readable.
-    pub(crate) fn created_ms(&self) -> Option<u64> {
-        base::time::parse_rfc3339_ns(self.created.as_deref()?).map(|ns| ns / 1_000_000)
+    /// Returns the layers that containers and builds need, even if their image is gone.
+    fn held_layers(&self) -> BTreeSet<String> {
+        let mut layers = self.users.layers_in_use();
+        layers.extend(self.pins.held());
+        layers
     }
 }
 
-/// `sha256:` and 64 hexadecimal digits.
-pub(crate) fn is_digest(text: &str) -> bool {
-    text.strip_prefix("sha256:").is_some_and(|hex| {
-        hex.len() == 64 && hex.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
-    })
-}
-
-/// More lower directories than this overlayfs does not take; docker's limit.
-pub(crate) const LAYERS_MAX: usize = 127;
-
-/// Longest configuration or manifest.
-pub(crate) const DOCUMENT_BYTES_MAX: u64 = 8 * 1024 * 1024;
+/// How many progress items may wait for a slow reader.
+const STREAM_ITEMS_MAX: usize = 256;

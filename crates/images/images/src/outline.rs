@@ -15,10 +15,10 @@ use nix::fcntl::OFlag;
 use nix::sys::stat::{SFlag, fstat};
 use safefs::Root;
 
-use super::files::{fd_path, kind};
+use crate::files::{fd_path, kind};
 
 /// Writes the outline of an archive while that is read.
-pub(super) struct Outline<'a> {
+pub(crate) struct Outline<'a> {
     out: BufWriter<zstd::Encoder<'static, &'a mut dyn Write>>,
     /// Bytes that are still to come of a file which the outline only names.
     skipped: u64,
@@ -26,17 +26,17 @@ pub(super) struct Outline<'a> {
 }
 
 impl<'a> Outline<'a> {
-    pub(super) fn new(out: &'a mut dyn Write) -> io::Result<Self> {
+    pub(crate) fn new(out: &'a mut dyn Write) -> io::Result<Self> {
         Ok(Self { out: BufWriter::new(zstd::Encoder::new(out, 1)?), skipped: 0, literal: 0 })
     }
 
     /// Notes that the next bytes of the archive are the content of this file.
-    pub(super) fn file(&mut self, path: &Path, length: u64) -> io::Result<()> {
+    pub(crate) fn file(&mut self, path: &Path, length: u64) -> io::Result<()> {
         self.skipped = length;
         self.record(FILE, path.as_os_str().as_bytes())
     }
 
-    pub(super) fn finish(mut self, digest: &str) -> io::Result<()> {
+    pub(crate) fn finish(mut self, digest: &str) -> io::Result<()> {
         self.record(END, digest.as_bytes())?;
         self.out.into_inner().map_err(io::IntoInnerError::into_error)?.finish().map(drop)
     }
@@ -60,7 +60,7 @@ impl<'a> Outline<'a> {
 }
 
 /// Shows an outline everything that is read.
-pub(super) struct Outlined<'a, 'b, R>(pub(super) R, pub(super) &'a RefCell<Outline<'b>>);
+pub(crate) struct Outlined<'a, 'b, R>(pub(crate) R, pub(crate) &'a RefCell<Outline<'b>>);
 
 impl<R: Read> Read for Outlined<'_, '_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -81,7 +81,7 @@ fn read_record(records: &mut impl Read, bytes: &mut Vec<u8>) -> io::Result<u8> {
 }
 
 /// Returns the digest that the archive had when it was unpacked.
-pub(super) fn recorded_digest(outline: &Path) -> io::Result<String> {
+pub(crate) fn recorded_digest(outline: &Path) -> io::Result<String> {
     let mut records = BufReader::new(zstd::Decoder::new(File::open(outline)?)?);
     let mut bytes = Vec::new();
     while read_record(&mut records, &mut bytes)? != END {}
@@ -89,7 +89,7 @@ pub(super) fn recorded_digest(outline: &Path) -> io::Result<String> {
 }
 
 /// Writes the archive again, and returns the digest that it had.
-pub(super) fn replay(outline: &Path, files: &Path, out: &mut dyn Write) -> io::Result<String> {
+pub(crate) fn replay(outline: &Path, files: &Path, out: &mut dyn Write) -> io::Result<String> {
     let mut records = BufReader::new(zstd::Decoder::new(File::open(outline)?)?);
     let (root, mut bytes) = (Root::open(files)?, Vec::new());
     loop {
@@ -111,7 +111,7 @@ pub(super) fn replay(outline: &Path, files: &Path, out: &mut dyn Write) -> io::R
 }
 
 /// The outline's name, beside the directory of a layer's files.
-pub(super) const OUTLINE: &str = "outline";
+pub(crate) const OUTLINE: &str = "outline";
 
 const LITERAL: u8 = 0;
 const FILE: u8 = 1;

@@ -8,68 +8,86 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use futures::StreamExt;
-use interfaces::runtime::{ImageProgress, PullItem, RegistryAuth, RuntimeError};
+use futures::{FutureExt, StreamExt};
+use interfaces::runtime::{BoxStream, ImageProgress, PullItem, RegistryAuth, RuntimeError};
 use interfaces::runtime_errors::{blocking, refused};
+use registry::ImageConfig;
+use registry::RegistryClient;
+use registry::digest_of;
+use registry::manifest::Descriptor;
+use registry::parse_name;
+use registry::{CHUNKS_MAX, Download, Session, check_descriptor};
 use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use types::ImageName;
 
-use super::chunks::ChunkReader;
-use super::digest::{HashingReader, digest_of};
-use super::manifest::{Descriptor, Manifest, ManifestIndex, architecture, choose_platform};
-use super::proof::ManifestChain;
-use super::reference::parse_name;
-use super::session::{CHUNKS_MAX, Download, Session, check_descriptor};
-use super::stack::{FetchedLayer, Stack};
-use super::store::ImageStore;
-use super::store::archives::RemoteBlob;
-use super::store::layers::{LayerPosition, SweepGuard, places};
-use super::{ImageConfig, StoredImage};
+use crate::StoredImage;
+use crate::chunks::ChunkReader;
+use crate::digest::HashingReader;
+use crate::gc::{keep_layers, sweep_later};
+use crate::stack::{FetchedLayer, Stack};
+use crate::store::DiskStore;
+use crate::store::archives::RemoteBlob;
+use crate::store::layers::{LayerPosition, SweepGuard, places};
+use crate::{ImageStore, STREAM_ITEMS_MAX};
 
 type Sender = mpsc::Sender<Result<PullItem, RuntimeError>>;
 
+impl ImageStore {
+    /// Progress, then the record or the error.
+    pub fn pull_image(
+        &self,
+        reference: &str,
+        auth: Option<RegistryAuth>,
+    ) -> BoxStream<Result<PullItem, RuntimeError>> {
+        let (sender, receiver) = mpsc::channel(STREAM_ITEMS_MAX);
+        let inner = Arc::clone(&self.inner);
+        let reference = reference.to_owned();
+        tokio::spawn(async move {
+            let result = {
+                let held: SweepGuard = Arc::new(keep_layers(&inner).await);
+                let pull = pull(&inner.store, &reference, auth, &inner.registry, &sender, &held);
+                // A panic must not look like the end of a pull that went well.
+                let pull = std::panic::AssertUnwindSafe(pull).catch_unwind();
+                tokio::select! {
+                    biased;
+                    // Nobody wants it any more.
+                    () = sender.closed() => Err(refused("pull the image", "nobody waits for it")),
+                    result = pull => result.unwrap_or_else(|_| {
+                        Err(refused("pull the image", "it broke off; see the daemon's log"))
+                    }),
+                }
+            };
+            let _ = sender.send(result.map(|image| PullItem::Done(image.record()))).await;
+            sweep_later(&inner);
+        });
+        Box::pin(ReceiverStream::new(receiver))
+    }
+}
+
 /// Pulls `reference` for this machine and records it. Unpacking that goes on after a failure lets
 /// go of `held` at its end.
-pub(crate) async fn pull(
-    store: &Arc<ImageStore>,
+async fn pull(
+    store: &Arc<DiskStore>,
     reference: &str,
     auth: Option<RegistryAuth>,
-    ways: &Ways<'_>,
+    registry: &RegistryClient,
     progress: &Sender,
     held: &SweepGuard,
 ) -> Result<StoredImage, RuntimeError> {
     let name = parse_name(reference)?;
-    for session in ways.mirrors(&name, reference) {
+    for session in registry.mirror_sessions(&name, reference) {
         match pull_from(store, &name, Arc::new(session), progress, held).await {
             Ok(image) => return Ok(image),
             Err(error) => tracing::warn!(%error, "not pulled from a mirror"),
         }
     }
-    let session = Session::new(&name, reference, auth, ways.insecure);
+    let session = registry.session(&name, reference, auth);
     pull_from(store, &name, Arc::new(session), progress, held).await
 }
 
-/// How registries are reached.
-pub(crate) struct Ways<'a> {
-    /// Those whose certificate may be anyone's, or that have none.
-    pub(crate) insecure: &'a [String],
-    /// Copies of docker.io, asked before it: `https://host[:port]`.
-    pub(crate) mirrors: &'a [String],
-}
-
-impl Ways<'_> {
-    pub(super) fn mirrors<'s>(
-        &'s self,
-        name: &'s ImageName,
-        text: &'s str,
-    ) -> impl Iterator<Item = Session> + 's {
-        let mirrors = self.mirrors.iter().filter(|_| name.registry == "docker.io");
-        mirrors.map(|mirror| Session::mirrored(name, text, mirror, self.insecure))
-    }
-}
-
 async fn pull_from(
-    store: &Arc<ImageStore>,
+    store: &Arc<DiskStore>,
     name: &ImageName,
     session: Arc<Session>,
     progress: &Sender,
@@ -89,7 +107,7 @@ async fn pull_from(
     let downloads = layers.enumerate().map(|(at, (layer, place))| {
         let (session, store) = (Arc::clone(&session), Arc::clone(store));
         let (progress, held) = (progress.clone(), Arc::clone(held));
-        async move { (at, session.layer(store, layer, place, progress, held).await) }
+        async move { (at, fetch_layer(session, store, layer, place, progress, held).await) }
     });
     let mut fetched = futures::stream::iter(downloads).buffer_unordered(LAYERS_AT_ONCE);
     let (mut stack, mut read) = (Stack::new(Arc::clone(store)), Vec::new());
@@ -129,92 +147,57 @@ async fn pull_from(
     .await
 }
 
-impl Session {
-    /// The manifest for this machine, the digest of the one that was asked for, and the documents
-    /// that lead from that digest to the manifest.
-    pub(super) async fn manifest(&self) -> Result<(Manifest, String, ManifestChain), RuntimeError> {
-        let (mut bytes, digest) = self.manifest_bytes(&self.reference).await?;
-        if let Some(wanted) = self.digest()
-            && wanted != digest
-        {
-            return Err(refused("pull the image", format!("{wanted} has content {digest}")));
-        }
-        let mut chain = ManifestChain::default();
-        for _ in 0..=NESTING_MAX {
-            chain.0.push(String::from_utf8_lossy(&bytes).into_owned());
-            if !is_index(&bytes) {
-                return Ok((self.parse(&bytes)?, digest, chain));
-            }
-            let index: ManifestIndex = self.parse(&bytes)?;
-            let chosen =
-                choose_platform(&index.manifests).ok_or_else(|| RuntimeError::ImageMissing {
-                    reference: self.text.clone(),
-                    detail: format!(": it has no variant for linux/{}", architecture()),
-                })?;
-            let (next, actual) = self.manifest_bytes(&chosen.digest).await?;
-            if actual != chosen.digest {
-                let problem = format!("{} has content {actual}", chosen.digest);
-                return Err(refused("pull the image", problem));
-            }
-            bytes = next;
-        }
-        Err(refused("pull the image", "its indexes are nested too deep"))
+/// Downloads and unpacks one layer, unless it is there; says whether it did.
+async fn fetch_layer(
+    session: Arc<Session>,
+    store: Arc<DiskStore>,
+    layer: Descriptor,
+    place: LayerPosition,
+    progress: Sender,
+    held: SweepGuard,
+) -> Result<(FetchedLayer, bool), RuntimeError> {
+    check_descriptor(&layer)?;
+    let short: String = layer.digest["sha256:".len()..].chars().take(12).collect();
+    let turn = store.layer_turn(&place).await;
+    if let Some(kept) = store.find_layer(&place) {
+        tell(&progress, &short, "Already exists", layer.size, layer.size);
+        return Ok((FetchedLayer::Kept(kept), false));
     }
-
-    /// Downloads and unpacks one layer, unless it is there; says whether it did.
-    async fn layer(
-        self: Arc<Self>,
-        store: Arc<ImageStore>,
-        layer: Descriptor,
-        place: LayerPosition,
-        progress: Sender,
-        held: SweepGuard,
-    ) -> Result<(FetchedLayer, bool), RuntimeError> {
-        check_descriptor(&layer)?;
-        let short: String = layer.digest["sha256:".len()..].chars().take(12).collect();
-        let turn = store.layer_turn(&place).await;
-        if let Some(kept) = store.find_layer(&place) {
-            tell(&progress, &short, "Already exists", layer.size, layer.size);
-            return Ok((FetchedLayer::Kept(kept), false));
-        }
-        let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
-        let wanted = layer.digest.clone();
-        let unpacked = tokio::task::spawn_blocking(move || {
-            let mut reader = HashingReader::new(ChunkReader::new(receiver));
-            // The digest is known only when all was read, and the store asks before it commits.
-            let digest = std::cell::RefCell::new(None);
-            let mut shared = SharedReader { reader: &mut reader, digest: &digest };
-            let loose = store.unpack(&place, &mut shared, || match digest.borrow().as_deref() {
-                Some(actual) if actual == wanted => Ok(()),
-                Some(actual) => {
-                    Err(refused("pull the image", format!("{wanted} has content {actual}")))
-                }
-                None => Err(refused("pull the image", format!("{wanted} was not read to its end"))),
-            })?;
-            let loose = loose.hold(held);
-            Ok(match store.keep_alone(&place, loose)? {
-                Ok(kept) => FetchedLayer::Kept(kept),
-                Err(loose) => FetchedLayer::Loose { place, loose: Box::new(loose), turn },
-            })
-        });
-        let total = layer.size;
-        let download = self.download(&layer, sender, |current| {
-            tell(&progress, &short, "Downloading", current, total);
-        });
-        let (downloaded, unpacked) = futures::join!(download, unpacked);
-        let unpacked =
-            unpacked.map_err(|_| refused("unpack a layer", "the unpacking task ended"))?;
-        // When unpacking fails the download breaks off too, but the former is the reason.
-        match (downloaded, unpacked) {
-            (Ok(()), result) => {
-                if result.is_ok() {
-                    tell(&progress, &short, "Pull complete", total, total);
-                }
-                result.map(|layer| (layer, true))
+    let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
+    let wanted = layer.digest.clone();
+    let unpacked = tokio::task::spawn_blocking(move || {
+        let mut reader = HashingReader::new(ChunkReader::new(receiver));
+        // The digest is known only when all was read, and the store asks before it commits.
+        let digest = std::cell::RefCell::new(None);
+        let mut shared = SharedReader { reader: &mut reader, digest: &digest };
+        let loose = store.unpack(&place, &mut shared, || match digest.borrow().as_deref() {
+            Some(actual) if actual == wanted => Ok(()),
+            Some(actual) => {
+                Err(refused("pull the image", format!("{wanted} has content {actual}")))
             }
-            (Err(Download::ReceiverGone), Err(error)) => Err(error),
-            (Err(error), _) => Err(error.into()),
+            None => Err(refused("pull the image", format!("{wanted} was not read to its end"))),
+        })?;
+        let loose = loose.hold(held);
+        Ok(match store.keep_alone(&place, loose)? {
+            Ok(kept) => FetchedLayer::Kept(kept),
+            Err(loose) => FetchedLayer::Loose { place, loose: Box::new(loose), turn },
+        })
+    });
+    let total = layer.size;
+    let report = |current| tell(&progress, &short, "Downloading", current, total);
+    let download = session.download(&layer, sender, &report);
+    let (downloaded, unpacked) = futures::join!(download, unpacked);
+    let unpacked = unpacked.map_err(|_| refused("unpack a layer", "the unpacking task ended"))?;
+    // When unpacking fails the download breaks off too, but the former is the reason.
+    match (downloaded, unpacked) {
+        (Ok(()), result) => {
+            if result.is_ok() {
+                tell(&progress, &short, "Pull complete", total, total);
+            }
+            result.map(|layer| (layer, true))
         }
+        (Err(Download::ReceiverGone), Err(error)) => Err(error),
+        (Err(error), _) => Err(error.into()),
     }
 }
 
@@ -234,11 +217,6 @@ impl<R: Read> Read for SharedReader<'_, R> {
     }
 }
 
-pub(super) fn is_index(bytes: &[u8]) -> bool {
-    serde_json::from_slice::<serde_json::Value>(bytes)
-        .is_ok_and(|value| value.get("manifests").is_some())
-}
-
 /// A full channel loses a step, which the next one makes up for.
 fn tell(progress: &Sender, id: &str, status: &str, current: u64, total: u64) {
     let item = ImageProgress { id: id.to_owned(), status: status.to_owned(), current, total };
@@ -247,6 +225,3 @@ fn tell(progress: &Sender, id: &str, status: &str, current: u64, total: u64) {
 
 /// Docker's number.
 const LAYERS_AT_ONCE: usize = 3;
-
-/// Indexes inside indexes.
-const NESTING_MAX: u32 = 3;

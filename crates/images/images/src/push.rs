@@ -11,23 +11,25 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt};
 use interfaces::runtime::{BoxStream, ImageProgress, RegistryAuth, RuntimeError};
 use interfaces::runtime_errors::{blocking, failed, invalid, io_failed};
+use registry::ImageConfig;
+use registry::ManifestChain;
+use registry::Session;
+use registry::digest_of;
+use registry::parse_name;
+use registry::{Content, PUSH};
 use serde_json::json;
 use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use types::ImageName;
 
-use super::digest::{Measure, digest_of};
-use super::proof::ManifestChain;
-use super::reference::parse_name;
-use super::room::Room;
-use super::save::{CONFIG, LAYER, MANIFEST, with_layers};
-use super::session::Session;
-use super::session::upload::{Content, PUSH};
-use super::store::archives::RemoteBlob;
-use super::store::{ImageStore, familiar};
-use super::{ImageConfig, StoredImage};
-use crate::ContainerRuntime;
-use crate::operate::receiver_stream;
-use crate::sweep::keep_layers;
+use crate::ImageStore;
+use crate::StoredImage;
+use crate::digest::Measure;
+use crate::gc::keep_layers;
+use crate::room::Room;
+use crate::save::{CONFIG, LAYER, MANIFEST, with_layers};
+use crate::store::archives::RemoteBlob;
+use crate::store::{DiskStore, familiar};
 
 /// News of a push.
 #[derive(Clone, Debug)]
@@ -43,7 +45,7 @@ pub enum PushItem {
 
 type Sender = mpsc::Sender<Result<PushItem, RuntimeError>>;
 
-impl ContainerRuntime {
+impl ImageStore {
     /// Pushes the image of this name, or without a tag all that its repository has here. The push
     /// ends when the stream is dropped.
     ///
@@ -69,7 +71,7 @@ impl ContainerRuntime {
                 }
             }
         });
-        Ok(receiver_stream(receiver))
+        Ok(Box::pin(ReceiverStream::new(receiver)))
     }
 
     fn tags_meant(&self, reference: &str) -> Result<BTreeSet<String>, RuntimeError> {
@@ -98,7 +100,7 @@ impl ContainerRuntime {
         let (name, image, store) = (parse_name(text)?, self.inner.image(text)?, &self.inner.store);
         let known: Vec<_> = image.layers.iter().flat_map(|layer| store.blobs_of(layer)).collect();
         let sources: BTreeSet<&str> = known.iter().filter_map(|one| source(&name, one)).collect();
-        let session = Session::new(&name, familiar(text), auth, self.inner.ways().insecure);
+        let session = self.inner.registry.session(&name, familiar(text), auth);
         let session = session.for_pushing(sources.into_iter().take(SOURCES_MAX));
         let manifest = Push { store, name: &name, session, progress }.image(&image).await?;
         let digest = digest_of(manifest.as_bytes());
@@ -120,7 +122,7 @@ fn source<'a>(name: &ImageName, blob: &'a RemoteBlob) -> Option<&'a str> {
 }
 
 struct Push<'a> {
-    store: &'a Arc<ImageStore>,
+    store: &'a Arc<DiskStore>,
     name: &'a ImageName,
     session: Session,
     progress: &'a Sender,
@@ -141,7 +143,7 @@ impl Push<'_> {
         let config = with_layers(&image.config_json, diff_ids).map_err(|e| failed(PUSH, &e))?;
         let (digest, size) = (digest_of(config.as_bytes()), config.len());
         if !self.session.has_blob(&digest).await? {
-            self.session.put_blob(&digest, &Content::Memory(config.into()), |_| ()).await?;
+            self.session.put_blob(&digest, &Content::Memory(config.into()), &|_| ()).await?;
         }
         let described = |blob: &RemoteBlob| {
             let kind = oci_type(&blob.media_type);
@@ -196,13 +198,13 @@ impl Push<'_> {
         // A full channel loses a step, which the next one makes up for.
         let tell = |sent| drop(self.progress.try_send(Ok(step(id, "Pushing", sent, blob.size))));
         let content = Content::File(Arc::new(file), blob.size);
-        self.session.put_blob(&blob.digest, &content, tell).await?;
+        self.session.put_blob(&blob.digest, &content, &tell).await?;
         Ok((blob, "Pushed".into()))
     }
 }
 
 /// The layer with gzip, which every puller reads, in a file without a name.
-fn compress(store: &ImageStore, layer: &str) -> Result<(RemoteBlob, File), RuntimeError> {
+fn compress(store: &DiskStore, layer: &str) -> Result<(RemoteBlob, File), RuntimeError> {
     let dir = store.ingest_path()?;
     let write = || {
         let file = File::create_new(dir.join("blob"));

@@ -5,7 +5,7 @@
 //! Invariant: a full identity is never taken for a name.
 
 use interfaces::runtime::RuntimeError;
-use interfaces::runtime_errors::invalid;
+use registry::parse_name;
 use types::ImageName;
 
 /// Possible meaning of an image reference that a user has written: a name, or an ID that may be a
@@ -19,12 +19,6 @@ pub(crate) enum ReferenceMeaning {
         name: Option<ImageName>,
     },
     Name(ImageName),
-}
-
-/// Understands a name, with its defaults filled in.
-pub(crate) fn parse_name(text: &str) -> Result<ImageName, RuntimeError> {
-    ImageName::parse(text)
-        .map_err(|fault| invalid("image", format!("{}; {}", fault.message, fault.hint)))
 }
 
 /// Understands a name or an id.

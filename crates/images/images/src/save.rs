@@ -9,21 +9,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 
+use registry::digest_of;
 use serde_json::{Value, json};
 use tar::Header;
 
-use super::StoredImage;
-use super::archive::{DOCKER_MANIFEST, OCI_INDEX, REF_NAME, blob_path};
-use super::digest::digest_of;
-use super::store::archives::LayerArchive;
-use super::store::{ImageStore, familiar};
+use crate::StoredImage;
+use crate::archive::{DOCKER_MANIFEST, OCI_INDEX, REF_NAME, blob_path};
+use crate::store::archives::LayerArchive;
+use crate::store::{DiskStore, familiar};
 
 /// An image, and the names that it has in the archive.
 pub(crate) type NamedImage = (StoredImage, Vec<String>);
 
 /// Writes images to `out`.
 pub(crate) fn save(
-    store: &ImageStore,
+    store: &DiskStore,
     images: &[NamedImage],
     out: &mut dyn Write,
 ) -> io::Result<()> {
@@ -68,7 +68,7 @@ pub(crate) fn save(
 }
 
 /// The image's configuration with its layers as they are written here.
-pub(super) fn with_layers(config: &str, digests: Value) -> io::Result<String> {
+pub(crate) fn with_layers(config: &str, digests: Value) -> io::Result<String> {
     let mut document: Value = serde_json::from_str(config)?;
     if document["rootfs"]["diff_ids"] == digests {
         return Ok(config.to_owned());
@@ -107,7 +107,7 @@ struct Archive<'a> {
 }
 
 impl Archive<'_> {
-    fn layer(&mut self, store: &ImageStore, name: &str) -> io::Result<Blob> {
+    fn layer(&mut self, store: &DiskStore, name: &str) -> io::Result<Blob> {
         let LayerArchive { digest, bytes: size, .. } = store.archive_of(name)?;
         let blob = Blob { kind: LAYER, digest, size };
         if self.written.insert(blob.digest.clone()) {
@@ -149,9 +149,9 @@ impl Archive<'_> {
     }
 }
 
-pub(super) const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
-pub(super) const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
-pub(super) const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+pub(crate) const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
+pub(crate) const LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
+pub(crate) const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const BLOCK: usize = 512;
 

@@ -20,12 +20,12 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::{UnlinkatFlags, unlinkat};
 use safefs::{Root, resolve};
 
-use super::below::Below;
-use super::files::{
+use crate::below::Below;
+use crate::files::{
     Attributes, OPAQUE, find_at, is_dir, kind, link_target, make_plain_dir, modified, remove,
     set_modified,
 };
-use super::unpack::{Layer, Needs, bad};
+use crate::unpack::{Layer, Needs, bad};
 
 /// Settles the layer in `dest` on `below`, the directories of settled layers, lowest first.
 pub(crate) fn settle(dest: &Path, needs: Needs, below: &[PathBuf]) -> io::Result<()> {

@@ -4,33 +4,26 @@
 //! Invariant: a layer stays while a [`Snapshot`] names it. What a step wrote becomes a layer by
 //! one rename, under the name that a pull of it would have.
 
-mod step;
-mod throwaway;
-
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use bytes::Bytes;
-use interfaces::runtime::{BoxStream, RegistryAuth, RuntimeError};
+use futures::future::BoxFuture;
+use interfaces::runtime::{BoxStream, RuntimeError};
 use interfaces::runtime_errors::{blocking, invalid, io_failed, refused};
+use registry::digest_of;
+use registry::{DOCUMENT_BYTES_MAX, ImageConfig, LAYERS_MAX};
 use safefs::Root;
 use serde::{Deserialize, Serialize};
-use shim::launch::{Launch, More};
-use shim::view::View;
 
-pub use self::step::{StepConfig, StepEnd, StepSource};
-use crate::create::make_layer;
-use crate::image::digest::digest_of;
-pub use crate::image::extract::{is_archive, unpack_archive};
-use crate::image::store::layers::places;
-use crate::image::tree::{TreePart, write_seen};
-use crate::image::{DOCUMENT_BYTES_MAX, ImageConfig, LAYERS_MAX, StoredImage, lookup, room, save};
-use crate::save::pieces;
-use crate::sweep::{keep_layers, sweep_now};
-use crate::{ContainerRuntime, Inner};
+use crate::ImageStore;
+use crate::chunks::pieces;
+use crate::gc::{keep_layers, sweep_now};
+use crate::store::layers::places;
+use crate::tree::{TreePart, write_seen};
+use crate::{StoredImage, room, save};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layer {
@@ -51,14 +44,6 @@ pub(crate) struct Pins(Mutex<Vec<Weak<Vec<Layer>>>>);
 #[derive(Debug)]
 pub struct Scratch(PathBuf);
 
-/// A snapshot mounted for this process alone, with an empty layer on top.
-#[derive(Debug)]
-pub struct Workspace {
-    view: View,
-    dir: Scratch,
-    lower: Snapshot,
-}
-
 impl Snapshot {
     #[must_use]
     pub fn layers(&self) -> &[Layer] {
@@ -70,7 +55,9 @@ impl Snapshot {
         self.0.iter().map(|layer| layer.diff_id.clone()).collect()
     }
 
-    fn names(&self) -> Vec<String> {
+    /// Returns the names of the layers in the store, lowest first.
+    #[must_use]
+    pub fn names(&self) -> Vec<String> {
         self.0.iter().map(|layer| layer.name.clone()).collect()
     }
 }
@@ -115,18 +102,10 @@ impl Drop for Scratch {
     }
 }
 
-impl Workspace {
-    /// Valid while this lives. Links below it must be resolved by the caller.
-    #[must_use]
-    pub fn root(&self) -> PathBuf {
-        format!("/proc/self/fd/{}/.", self.view.root.as_fd().as_raw_fd()).into()
-    }
-}
-
-impl Inner {
+impl ImageStore {
     /// Makes the upper directory below `dir` the next layer of `base`. Blocks; the caller keeps
     /// sweeps away.
-    fn stack_upper(
+    pub fn stack_upper(
         &self,
         dir: &Path,
         lower: &Snapshot,
@@ -136,86 +115,63 @@ impl Inner {
         // Its time is that of the step, and would make equal layers differ.
         let reset = File::open(&upper).and_then(|root| root.set_modified(std::time::UNIX_EPOCH));
         reset.map_err(io_failed(STEP, &upper))?;
-        let (loose, diff_id) = self.store.adopt(&upper)?;
+        let (loose, diff_id) = self.inner.store.adopt(&upper)?;
         let place = places(&[base.diff_ids(), vec![diff_id.clone()]].concat())
             .pop()
             .expect("one was added");
-        let alone =
-            if lower.0.is_empty() { self.store.keep_alone(&place, loose)? } else { Err(loose) };
-        let kept = alone.or_else(|loose| self.store.keep_on(&place, loose, &[]))?;
-        self.pins.add([base.layers(), &[Layer { name: kept.name, diff_id }]].concat())
+        let alone = if lower.0.is_empty() {
+            self.inner.store.keep_alone(&place, loose)?
+        } else {
+            Err(loose)
+        };
+        let kept = alone.or_else(|loose| self.inner.store.keep_on(&place, loose, &[]))?;
+        self.inner.pins.add([base.layers(), &[Layer { name: kept.name, diff_id }]].concat())
     }
-}
 
-impl ContainerRuntime {
     /// # Errors
     /// One of the layers is gone.
-    pub async fn pin(&self, layers: Vec<Layer>) -> Result<Snapshot, RuntimeError> {
-        let _kept = keep_layers(&self.inner).await;
-        let snapshot = self.inner.pins.add(layers)?;
-        self.inner.store.layer_links(&snapshot.names()).map(|_| snapshot)
+    pub fn pin(&self, layers: Vec<Layer>) -> BoxFuture<'_, Result<Snapshot, RuntimeError>> {
+        Box::pin(async move {
+            let _kept = keep_layers(&self.inner).await;
+            let snapshot = self.inner.pins.add(layers)?;
+            self.inner.store.layer_links(&snapshot.names()).map(|_| snapshot)
+        })
     }
 
-    pub async fn pin_image(&self, reference: &str) -> Result<Snapshot, RuntimeError> {
-        let image = self.inner.image(reference)?;
-        let diff_ids = ImageConfig::parse(image.config_json.as_bytes())?.rootfs.diff_ids;
-        let layers = image.layers.into_iter().zip(diff_ids);
-        self.pin(layers.map(|(name, diff_id)| Layer { name, diff_id }).collect()).await
+    pub fn pin_image<'a>(
+        &'a self,
+        reference: &'a str,
+    ) -> BoxFuture<'a, Result<Snapshot, RuntimeError>> {
+        Box::pin(async move {
+            let image = self.inner.image(reference)?;
+            let diff_ids = ImageConfig::parse(image.config_json.as_bytes())?.rootfs.diff_ids;
+            let layers = image.layers.into_iter().zip(diff_ids);
+            self.pin(layers.map(|(name, diff_id)| Layer { name, diff_id }).collect()).await
+        })
     }
 
     pub fn scratch(&self) -> Result<Scratch, RuntimeError> {
         self.inner.store.ingest_path().map(Scratch)
     }
 
-    pub async fn mount(&self, lower: Snapshot) -> Result<Workspace, RuntimeError> {
-        let (dir, store) = (self.scratch()?, Arc::clone(&self.inner.store));
-        blocking(STEP, move || {
-            let (step, empty) = (io_failed(STEP, dir.path()), dir.path().join("empty"));
-            make_layer(dir.path(), &<_>::default(), &<_>::default())?;
-            fs::create_dir(&empty).map_err(&step)?;
-            let launch = Launch {
-                layers_dir: store.layers_dir(),
-                layers: [store.layer_links(&lower.names())?, vec![empty.display().to_string()]]
-                    .concat(),
-                more: More { volatile: true, ..More::default() },
-                ..Launch::default()
-            };
-            Ok(Workspace { view: View::of_layers(dir.path(), &launch).map_err(step)?, dir, lower })
-        })
-        .await
-    }
-
-    /// Puts what was written in a workspace on `base`: its own snapshot, or any if that is empty.
-    pub async fn seal(
-        &self,
-        workspace: Workspace,
-        base: Snapshot,
-    ) -> Result<Snapshot, RuntimeError> {
-        let (kept, inner) = (keep_layers(&self.inner).await, Arc::clone(&self.inner));
-        blocking(STEP, move || {
-            let (_kept, Workspace { view, dir, lower }) = (kept, workspace);
-            drop(view);
-            inner.stack_upper(dir.path(), &lower, &base)
-        })
-        .await
-    }
-
     /// Records a snapshot as an image with these whole names.
-    pub async fn record_image(
+    pub fn record_image(
         &self,
         config_json: String,
         snapshot: Snapshot,
         names: Vec<String>,
-    ) -> Result<(), RuntimeError> {
-        let (image, store) =
-            (self.image_of(config_json, &snapshot, names)?, Arc::clone(&self.inner.store));
-        let has_names = |known: StoredImage| {
-            image.references.iter().all(|name| known.references.contains(name))
-        };
-        if store.find(&image.id)?.is_some_and(has_names) {
-            return Ok(());
-        }
-        blocking(STEP, move || store.add_image(image).map(|_| drop(snapshot))).await
+    ) -> BoxFuture<'_, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            let (image, store) =
+                (self.image_of(config_json, &snapshot, names)?, Arc::clone(&self.inner.store));
+            let has_names = |known: StoredImage| {
+                image.references.iter().all(|name| known.references.contains(name))
+            };
+            if store.find(&image.id)?.is_some_and(has_names) {
+                return Ok(());
+            }
+            blocking(STEP, move || store.add_image(image).map(|_| drop(snapshot))).await
+        })
     }
 
     /// A snapshot as the archive of an image, without recording one.
@@ -229,9 +185,7 @@ impl ContainerRuntime {
             [(self.image_of(config_json, &snapshot, Vec::new())?, names)],
             Arc::clone(&self.inner.store),
         );
-        Ok(Box::pin(pieces(Box::new(move |out| {
-            save::save(&store, &images, out).map(|()| drop(snapshot))
-        }))))
+        Ok(pieces(Box::new(move |out| save::save(&store, &images, out).map(|()| drop(snapshot)))))
     }
 
     fn image_of(
@@ -260,15 +214,6 @@ impl ContainerRuntime {
         })
     }
 
-    /// The configuration of an image in its registry, for this machine. No layer is fetched.
-    pub async fn remote_config(
-        &self,
-        reference: &str,
-        auth: Option<RegistryAuth>,
-    ) -> Result<Vec<u8>, RuntimeError> {
-        lookup::config(reference, auth, &self.inner.ways()).await
-    }
-
     /// Makes all layers outlive a power cut, also those of no image. Blocks.
     pub fn sync_layers(&self) -> Result<(), RuntimeError> {
         self.inner.store.sync_layers()
@@ -293,14 +238,14 @@ impl ContainerRuntime {
     /// Bytes that may still be written to the data directory.
     #[must_use]
     pub fn free_bytes(&self) -> u64 {
-        room::free_bytes(&self.inner.options.data_dir).unwrap_or_default()
+        room::free_bytes(&self.inner.data_dir).unwrap_or_default()
     }
 }
 
 /// A directory as a tar archive.
 pub fn pack_directory(dir: &Path) -> io::Result<BoxStream<io::Result<Bytes>>> {
     let part = TreePart::whole(Root::open(dir)?);
-    Ok(Box::pin(pieces(Box::new(move |out| write_seen(part, out)))))
+    Ok(pieces(Box::new(move |out| write_seen(part, out))))
 }
 
 const STEP: &str = "make a layer";

@@ -11,12 +11,12 @@ use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::blocking;
 use tokio::sync::OwnedMutexGuard;
 
-use super::store::ImageStore;
-use super::store::layers::{LayerPosition, Loose, StoredLayer};
+use crate::store::DiskStore;
+use crate::store::layers::{LayerPosition, Loose, StoredLayer};
 
 /// A layer that was downloaded, or need not be.
 #[derive(Debug)]
-pub(super) enum FetchedLayer {
+pub(crate) enum FetchedLayer {
     Kept(StoredLayer),
     /// It waits for those below it, and whoever else wants it waits for its turn. Nobody waits for
     /// good: a turn is about a layer and all below it, so each waits for lower ones only.
@@ -27,20 +27,20 @@ pub(super) enum FetchedLayer {
     },
 }
 
-pub(super) struct Stack {
-    store: Arc<ImageStore>,
+pub(crate) struct Stack {
+    store: Arc<DiskStore>,
     waiting: BTreeMap<usize, FetchedLayer>,
     names: Vec<String>,
     bytes: u64,
 }
 
 impl Stack {
-    pub(super) fn new(store: Arc<ImageStore>) -> Self {
+    pub(crate) fn new(store: Arc<DiskStore>) -> Self {
         Self { store, waiting: BTreeMap::new(), names: Vec::new(), bytes: 0 }
     }
 
     /// Takes the layer with the number `at`, counted from below, and settles what can be.
-    pub(super) async fn add(&mut self, at: usize, layer: FetchedLayer) -> Result<(), RuntimeError> {
+    pub(crate) async fn add(&mut self, at: usize, layer: FetchedLayer) -> Result<(), RuntimeError> {
         self.waiting.insert(at, layer);
         while let Some(layer) = self.waiting.remove(&self.names.len()) {
             let kept = match layer {
@@ -61,7 +61,7 @@ impl Stack {
     }
 
     /// Names of all layers, lowest first, and how much they hold.
-    pub(super) fn finish(self) -> (Vec<String>, u64) {
+    pub(crate) fn finish(self) -> (Vec<String>, u64) {
         (self.names, self.bytes)
     }
 }

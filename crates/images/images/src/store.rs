@@ -23,12 +23,12 @@ use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use types::ImageName;
 
-use super::StoredImage;
-use super::reference::{ReferenceMeaning, parse_wanted};
+use crate::StoredImage;
+use crate::reference::{ReferenceMeaning, parse_wanted};
 
 /// All images and layers of one data directory.
 #[derive(Debug)]
-pub(crate) struct ImageStore {
+pub(crate) struct DiskStore {
     data_dir: PathBuf,
     /// None after a failure: redb takes nothing more then until it is opened anew.
     database: Mutex<Option<Database>>,
@@ -54,7 +54,7 @@ const LAYERS: TableDefinition<'_, &str, u64> = TableDefinition::new("layers");
 /// Format of the tables; a higher one was written by a later release.
 const FORMAT: u64 = 1;
 
-impl ImageStore {
+impl DiskStore {
     /// Opens or makes the store; what no record names is swept away.
     pub(crate) fn open(data_dir: &Path) -> Result<Self, RuntimeError> {
         Self::open_for(data_dir, Vec::new)
@@ -114,7 +114,7 @@ impl ImageStore {
         })
     }
 
-    /// Where the shim finds layers, by the short names of [`ImageStore::layer_links`].
+    /// Where the shim finds layers, by the short names of [`DiskStore::layer_links`].
     pub(crate) fn layers_dir(&self) -> PathBuf {
         self.data_dir.join(LAYERS_DIR)
     }
@@ -324,7 +324,7 @@ impl ImageStore {
     }
 
     /// Returns the path of the directory that holds a layer's files.
-    pub(super) fn files_dir(&self, name: &str) -> PathBuf {
+    pub(crate) fn files_dir(&self, name: &str) -> PathBuf {
         self.layer_dir(name).join(FILES_DIR)
     }
 
@@ -408,7 +408,7 @@ impl StoredImage {
 }
 
 /// As docker prints names: without its own registry.
-pub(super) fn familiar(name: &str) -> &str {
+pub(crate) fn familiar(name: &str) -> &str {
     let name = name.strip_prefix("docker.io/").unwrap_or(name);
     name.strip_prefix("library/").unwrap_or(name)
 }

@@ -8,21 +8,23 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use interfaces::runtime::{BoxStream, ImageRecord, RegistryAuth, RuntimeError};
 use interfaces::runtime_errors::{blocking, failed, invalid, refused};
+use registry::ImageConfig;
+use registry::ManifestChain;
+use registry::digest_of;
+use registry::parse_name;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use crate::ContainerRuntime;
-use crate::copy::feed;
-use crate::image::chunks::ChunkReader;
-use crate::image::digest::digest_of;
-use crate::image::proof::ManifestChain;
-use crate::image::reference::parse_name;
-use crate::image::store::layers::{LayerPosition, StoredLayer, SweepGuard, places};
-use crate::image::{ImageConfig, StoredImage, lookup};
-use crate::save::pieces;
-use crate::sweep::{keep_layers, sweep_later};
+use crate::ImageStore;
+use crate::StoredImage;
+use crate::chunks::ChunkReader;
+use crate::chunks::feed;
+use crate::chunks::pieces;
+use crate::gc::{keep_layers, sweep_later};
+use crate::store::layers::{LayerPosition, StoredLayer, SweepGuard, places};
 
 /// Everything of an image but the files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +49,10 @@ pub struct OfferedLayer {
     pub digest: String,
     pub bytes: u64,
 }
+
+/// Fetches the compressed archive of the layer with the given index from another node.
+type FetchLayer<'a> =
+    Box<dyn FnMut(usize) -> BoxFuture<'a, io::Result<BoxStream<io::Result<Bytes>>>> + Send + 'a>;
 
 impl ImageOffer {
     /// `true` if `pinned`, a name with a digest, is shown to mean this image.
@@ -81,69 +87,83 @@ impl ImageOffer {
     }
 }
 
-impl ContainerRuntime {
+impl ImageStore {
     /// Describes an image for another node. Each layer is read for it once in its life.
-    pub async fn offer_image(&self, reference: &str) -> Result<ImageOffer, RuntimeError> {
-        let kept = keep_layers(&self.inner).await;
-        let (image, store) = (self.inner.image(reference)?, Arc::clone(&self.inner.store));
-        let step = "describe the image";
-        blocking(step, move || {
-            let _kept = kept;
-            let StoredImage { id, references, digests, config_json, layers, .. } = image;
-            let offered = |name: &String| {
-                let archive = store.archive_of(name).map_err(|error| failed(step, &error))?;
-                Ok(OfferedLayer { digest: archive.digest, bytes: archive.bytes })
-            };
-            let layers = layers.iter().map(offered).collect::<Result<_, RuntimeError>>()?;
-            let manifests = digests.iter().filter_map(|name| store.manifests_of(name)).collect();
-            Ok(ImageOffer { id, references, digests, config_json, layers, manifests })
+    pub fn offer_image<'a>(
+        &'a self,
+        reference: &'a str,
+    ) -> BoxFuture<'a, Result<ImageOffer, RuntimeError>> {
+        Box::pin(async move {
+            let kept = keep_layers(&self.inner).await;
+            let (image, store) = (self.inner.image(reference)?, Arc::clone(&self.inner.store));
+            let step = "describe the image";
+            blocking(step, move || {
+                let _kept = kept;
+                let StoredImage { id, references, digests, config_json, layers, .. } = image;
+                let offered = |name: &String| {
+                    let archive = store.archive_of(name).map_err(|error| failed(step, &error))?;
+                    Ok(OfferedLayer { digest: archive.digest, bytes: archive.bytes })
+                };
+                let layers = layers.iter().map(offered).collect::<Result<_, RuntimeError>>()?;
+                let manifests =
+                    digests.iter().filter_map(|name| store.manifests_of(name)).collect();
+                Ok(ImageOffer { id, references, digests, config_json, layers, manifests })
+            })
+            .await
         })
-        .await
     }
 
     /// Reads all layers of an image, and fails if one no longer matches its `diff_id`.
-    pub async fn verify_image(&self, reference: &str) -> Result<(), RuntimeError> {
-        let kept = keep_layers(&self.inner).await;
-        let image = self.inner.image(reference)?;
-        let store = Arc::clone(&self.inner.store);
-        let step = "verify the image";
-        blocking(step, move || {
-            let _kept = kept;
-            let diff_ids = ImageConfig::parse(image.config_json.as_bytes())?.rootfs.diff_ids;
-            for (layer, diff_id) in image.layers.iter().zip(diff_ids) {
-                let archive = store.measure_again(layer).map_err(|error| failed(step, &error))?;
-                if archive.digest != diff_id {
-                    return Err(refused(step, format!("cannot reproduce layer {diff_id}")));
+    pub fn verify_image<'a>(
+        &'a self,
+        reference: &'a str,
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            let kept = keep_layers(&self.inner).await;
+            let image = self.inner.image(reference)?;
+            let store = Arc::clone(&self.inner.store);
+            let step = "verify the image";
+            blocking(step, move || {
+                let _kept = kept;
+                let diff_ids = ImageConfig::parse(image.config_json.as_bytes())?.rootfs.diff_ids;
+                for (layer, diff_id) in image.layers.iter().zip(diff_ids) {
+                    let archive =
+                        store.measure_again(layer).map_err(|error| failed(step, &error))?;
+                    if archive.digest != diff_id {
+                        return Err(refused(step, format!("cannot reproduce layer {diff_id}")));
+                    }
                 }
-            }
-            Ok(())
+                Ok(())
+            })
+            .await
         })
-        .await
     }
 
     /// The compressed archive of an image's layer, counted from below.
-    pub async fn send_layer(
-        &self,
-        image: &str,
+    pub fn send_layer<'a>(
+        &'a self,
+        image: &'a str,
         index: usize,
-    ) -> Result<BoxStream<io::Result<Bytes>>, RuntimeError> {
-        let kept = keep_layers(&self.inner).await;
-        let missing = || invalid("layer", format!("{image} has no layer {index}"));
-        let stored = self.inner.image(image)?;
-        let diff_ids = ImageConfig::parse(stored.config_json.as_bytes())?.rootfs.diff_ids;
-        let layer = stored.layers.into_iter().zip(diff_ids).nth(index);
-        let (name, diff_id) = layer.ok_or_else(missing)?;
-        let store = Arc::clone(&self.inner.store);
-        Ok(Box::pin(pieces(Box::new(move |out| {
-            let _kept = kept;
-            // A receiver of an earlier release would accept a layer that differs.
-            if store.archive_of(&name)?.digest != diff_id {
-                return Err(io::Error::other(format!("cannot reproduce layer {diff_id}")));
-            }
-            let mut packed = zstd::Encoder::new(out, 1)?;
-            store.write_archive(&name, &mut packed)?;
-            packed.finish().map(drop)
-        }))))
+    ) -> BoxFuture<'a, Result<BoxStream<io::Result<Bytes>>, RuntimeError>> {
+        Box::pin(async move {
+            let kept = keep_layers(&self.inner).await;
+            let missing = || invalid("layer", format!("{image} has no layer {index}"));
+            let stored = self.inner.image(image)?;
+            let diff_ids = ImageConfig::parse(stored.config_json.as_bytes())?.rootfs.diff_ids;
+            let layer = stored.layers.into_iter().zip(diff_ids).nth(index);
+            let (name, diff_id) = layer.ok_or_else(missing)?;
+            let store = Arc::clone(&self.inner.store);
+            Ok(pieces(Box::new(move |out| {
+                let _kept = kept;
+                // A receiver of an earlier release would accept a layer that differs.
+                if store.archive_of(&name)?.digest != diff_id {
+                    return Err(io::Error::other(format!("cannot reproduce layer {diff_id}")));
+                }
+                let mut packed = zstd::Encoder::new(out, 1)?;
+                store.write_archive(&name, &mut packed)?;
+                packed.finish().map(drop)
+            })))
+        })
     }
 
     /// Numbers of the layers that [`Self::take_image`] would fetch now.
@@ -155,67 +175,79 @@ impl ContainerRuntime {
 
     /// Records the image under the offer's names. `fetch` gives what [`Self::send_layer`] gave on
     /// the other node; it is called for missing layers only, lowest first.
-    pub async fn take_image<F>(
-        &self,
+    pub fn take_image<'a, F>(
+        &'a self,
         offer: ImageOffer,
-        mut fetch: impl FnMut(usize) -> F,
-    ) -> Result<ImageRecord, RuntimeError>
+        mut fetch: impl FnMut(usize) -> F + Send + 'a,
+    ) -> BoxFuture<'a, Result<ImageRecord, RuntimeError>>
     where
-        F: Future<Output = io::Result<BoxStream<io::Result<Bytes>>>>,
+        F: Future<Output = io::Result<BoxStream<io::Result<Bytes>>>> + Send + 'a,
     {
-        let (config, store) = (offer.config()?, Arc::clone(&self.inner.store));
-        let held: SweepGuard = Arc::new(keep_layers(&self.inner).await);
-        // Due when the guard goes, however this ends.
-        sweep_later(&self.inner);
-        let missing = self.missing_layers(&offer)?;
-        let diff_ids = &config.rootfs.diff_ids;
-        if let Some(at) = missing.iter().find(|at| offer.layers[**at].digest != diff_ids[**at]) {
-            let problem = format!(
-                "that node cannot reproduce layer {}: pull or load the image there again, or \
-                 save and load it, which gives it a new ID",
-                diff_ids[*at]
-            );
-            return Err(refused(TAKE, problem));
-        }
-        let sizes = missing.iter().map(|at| offer.layers[*at].bytes);
-        store.check_room(sizes.fold(0, u64::saturating_add))?;
-        let mut layers = Vec::new();
-        for (at, place) in places(&config.rootfs.diff_ids).into_iter().enumerate() {
-            let _turn = store.layer_turn(&place).await;
-            let layer = match store.find_layer(&place) {
-                Some(layer) => layer,
-                None => {
-                    let archive = fetch(at).await.map_err(|error| failed(TAKE, &error))?;
-                    self.take_layer(archive, place, &layers, &held).await?
-                }
+        self.take_image_boxed(offer, Box::new(move |index| Box::pin(fetch(index))))
+    }
+
+    /// This is not generic, so that it is compiled here and not in every caller's crate.
+    fn take_image_boxed<'a>(
+        &'a self,
+        offer: ImageOffer,
+        mut fetch: FetchLayer<'a>,
+    ) -> BoxFuture<'a, Result<ImageRecord, RuntimeError>> {
+        Box::pin(async move {
+            let (config, store) = (offer.config()?, Arc::clone(&self.inner.store));
+            let held: SweepGuard = Arc::new(keep_layers(&self.inner).await);
+            // Due when the guard goes, however this ends.
+            sweep_later(&self.inner);
+            let missing = self.missing_layers(&offer)?;
+            let diff_ids = &config.rootfs.diff_ids;
+            if let Some(at) = missing.iter().find(|at| offer.layers[**at].digest != diff_ids[**at])
+            {
+                let problem = format!(
+                    "that node cannot reproduce layer {}: pull or load the image there again, or \
+                     save and load it, which gives it a new ID",
+                    diff_ids[*at]
+                );
+                return Err(refused(TAKE, problem));
+            }
+            let sizes = missing.iter().map(|at| offer.layers[*at].bytes);
+            store.check_room(sizes.fold(0, u64::saturating_add))?;
+            let mut layers = Vec::new();
+            for (at, place) in places(&config.rootfs.diff_ids).into_iter().enumerate() {
+                let _turn = store.layer_turn(&place).await;
+                let layer = match store.find_layer(&place) {
+                    Some(layer) => layer,
+                    None => {
+                        let archive = fetch(at).await.map_err(|error| failed(TAKE, &error))?;
+                        self.take_layer(archive, place, &layers, &held).await?
+                    }
+                };
+                layers.push(layer.name);
+            }
+            let is_used = |chain: &&ManifestChain| {
+                let digest = chain.digest().unwrap_or_default();
+                offer.digests.iter().any(|pinned| pinned.ends_with(&digest))
+                    && chain.proves(&digest, &offer.id)
             };
-            layers.push(layer.name);
-        }
-        let is_used = |chain: &&ManifestChain| {
-            let digest = chain.digest().unwrap_or_default();
-            offer.digests.iter().any(|pinned| pinned.ends_with(&digest))
-                && chain.proves(&digest, &offer.id)
-        };
-        let manifests: Vec<ManifestChain> =
-            offer.manifests.iter().filter(is_used).cloned().collect();
-        let image = StoredImage {
-            id: offer.id,
-            references: offer.references,
-            digests: offer.digests,
-            created_ms: config.created_ms(),
-            architecture: config.architecture,
-            os: config.os,
-            size_bytes: store.size_of(&layers),
-            config_json: offer.config_json,
-            layers,
-        };
-        blocking(TAKE, move || {
-            let _held = held;
-            let added = store.add_image(image)?;
-            manifests.iter().for_each(|chain| store.save_manifests(chain));
-            Ok(added.record())
+            let manifests: Vec<ManifestChain> =
+                offer.manifests.iter().filter(is_used).cloned().collect();
+            let image = StoredImage {
+                id: offer.id,
+                references: offer.references,
+                digests: offer.digests,
+                created_ms: config.created_ms(),
+                architecture: config.architecture,
+                os: config.os,
+                size_bytes: store.size_of(&layers),
+                config_json: offer.config_json,
+                layers,
+            };
+            blocking(TAKE, move || {
+                let _held = held;
+                let added = store.add_image(image)?;
+                manifests.iter().for_each(|chain| store.save_manifests(chain));
+                Ok(added.record())
+            })
+            .await
         })
-        .await
     }
 
     async fn take_layer(
@@ -238,50 +270,69 @@ impl ContainerRuntime {
 
     /// `true` if the image has a layer that an earlier release accepted from another node although
     /// it did not match the image. Fetching or pulling the image again replaces the layer.
-    pub async fn has_unverified_layer(&self, image: &str) -> Result<bool, RuntimeError> {
-        let image = self.inner.image(image)?;
-        let store = Arc::clone(&self.inner.store);
-        blocking("check the image", move || Ok(store.has_unverified_layer(&image))).await
+    pub fn has_unverified_layer<'a>(
+        &'a self,
+        image: &'a str,
+    ) -> BoxFuture<'a, Result<bool, RuntimeError>> {
+        Box::pin(async move {
+            let image = self.inner.image(image)?;
+            let store = Arc::clone(&self.inner.store);
+            blocking("check the image", move || Ok(store.has_unverified_layer(&image))).await
+        })
     }
 
     /// `true` if `pinned`, a name with a registry's digest, really means the image `id`. Earlier
     /// releases took another node's word for that and kept no manifest, so the registry is asked
     /// once.
-    pub async fn confirm_digest(
-        &self,
-        pinned: &str,
-        id: &str,
+    pub fn confirm_digest<'a>(
+        &'a self,
+        pinned: &'a str,
+        id: &'a str,
         auth: Option<RegistryAuth>,
-    ) -> Result<bool, RuntimeError> {
-        let store = &self.inner.store;
-        let digest = pinned.split_once('@').map_or("", |(_, digest)| digest);
-        if store.manifests_of(pinned).is_some_and(|chain| chain.proves(digest, id)) {
-            return Ok(true);
-        }
-        let chain = lookup::manifests(pinned, auth, &self.inner.ways()).await?;
-        store.save_manifests(&chain);
-        Ok(chain.proves(digest, id))
+    ) -> BoxFuture<'a, Result<bool, RuntimeError>> {
+        Box::pin(async move {
+            let store = &self.inner.store;
+            let digest = pinned.split_once('@').map_or("", |(_, digest)| digest);
+            if store.manifests_of(pinned).is_some_and(|chain| chain.proves(digest, id)) {
+                return Ok(true);
+            }
+            let chain = self.inner.registry.manifests(pinned, auth).await?;
+            store.save_manifests(&chain);
+            Ok(chain.proves(digest, id))
+        })
     }
 
     /// Takes a whole tag from the image with this ID. The image stays, even without any name.
-    pub async fn untag_image(&self, id: &str, tag: &str) -> Result<(), RuntimeError> {
-        let id = id.to_owned();
-        let tag = tag.to_owned();
-        let store = Arc::clone(&self.inner.store);
-        blocking("untag the image", move || store.untag(&id, &tag)).await
+    pub fn untag_image<'a>(
+        &'a self,
+        id: &'a str,
+        tag: &'a str,
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            let id = id.to_owned();
+            let tag = tag.to_owned();
+            let store = Arc::clone(&self.inner.store);
+            blocking("untag the image", move || store.untag(&id, &tag)).await
+        })
     }
 
     /// Lets `pinned`, a name with a digest, mean this image.
-    pub async fn add_image_digest(&self, image: &str, pinned: &str) -> Result<(), RuntimeError> {
-        let plain = || invalid("image", format!("`{pinned}` has no digest"));
-        let pinned = parse_name(pinned)?.pinned().ok_or_else(plain)?;
-        let (found, store) = (self.inner.image(image)?, Arc::clone(&self.inner.store));
-        if found.digests.contains(&pinned) {
-            return Ok(());
-        }
-        // Without its tags: one may go to another image meanwhile.
-        let named = StoredImage { references: Vec::new(), digests: vec![pinned], ..found };
-        blocking("name the image", move || store.add_image(named).map(drop)).await
+    pub fn add_image_digest<'a>(
+        &'a self,
+        image: &'a str,
+        pinned: &'a str,
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            let plain = || invalid("image", format!("`{pinned}` has no digest"));
+            let pinned = parse_name(pinned)?.pinned().ok_or_else(plain)?;
+            let (found, store) = (self.inner.image(image)?, Arc::clone(&self.inner.store));
+            if found.digests.contains(&pinned) {
+                return Ok(());
+            }
+            // Without its tags: one may go to another image meanwhile.
+            let named = StoredImage { references: Vec::new(), digests: vec![pinned], ..found };
+            blocking("name the image", move || store.add_image(named).map(drop)).await
+        })
     }
 }
 

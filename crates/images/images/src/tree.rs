@@ -17,12 +17,12 @@ use nix::sys::statfs::fstatfs;
 use safefs::{Mounts, Root, Walk};
 use tar::{Builder, EntryType, Header};
 
-use super::files::{
+use crate::files::{
     Attributes, OPAQUE, attribute, find_at, is_dir, is_whiteout, kind, link_target,
 };
 
 /// Writes the directory of a layer as its archive.
-pub(super) fn write_layer(files: &Path, out: &mut dyn Write) -> io::Result<()> {
+pub(crate) fn write_layer(files: &Path, out: &mut dyn Write) -> io::Result<()> {
     write(&TreePart::whole(Root::open(files)?), Source::Stored, out)
 }
 
@@ -43,18 +43,18 @@ enum Source {
 
 /// A part of what a container sees.
 #[derive(Debug)]
-pub(crate) struct TreePart {
-    pub(crate) root: Root,
+pub struct TreePart {
+    pub root: Root,
     /// Below the root, `.` for itself.
-    pub(crate) from: PathBuf,
+    pub from: PathBuf,
     /// The name that it has in the archive. `.` stays with each name below it, as docker's clients
     /// put theirs in its place.
-    pub(crate) top: PathBuf,
+    pub top: PathBuf,
 }
 
 impl TreePart {
     /// Everything below a root, by its own names.
-    pub(crate) fn whole(root: Root) -> Self {
+    pub fn whole(root: Root) -> Self {
         Self { root, from: PathBuf::from("."), top: PathBuf::new() }
     }
 
@@ -63,7 +63,7 @@ impl TreePart {
     /// Once a response is streaming, an error reaches the client only as a broken connection. This
     /// finds the problem while it can still be explained. It stops after [`CHECK_LIMIT`] so that a
     /// huge volume doesn't delay the response; writing the archive enforces the limit anyway.
-    pub(crate) fn check_paths(&self) -> io::Result<()> {
+    pub fn check_paths(&self) -> io::Result<()> {
         let deadline = Instant::now() + CHECK_LIMIT;
         self.visit(Source::Seen, |_, fd, stat| {
             Ok(is_dir(stat) && Instant::now() < deadline && !is_of_kernel(fd)?)
@@ -107,7 +107,7 @@ impl TreePart {
 }
 
 /// Writes what a container sees, which may change meanwhile.
-pub(crate) fn write_seen(seen: TreePart, out: &mut dyn Write) -> io::Result<()> {
+pub fn write_seen(seen: TreePart, out: &mut dyn Write) -> io::Result<()> {
     write(&seen, Source::Seen, out)
 }
 

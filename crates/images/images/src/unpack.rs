@@ -21,15 +21,15 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::linkat;
 use safefs::{Root, resolve};
 
-use super::compression::decompress;
-use super::digest::HashingReader;
-use super::files::{
+use crate::compression::decompress;
+use crate::digest::HashingReader;
+use crate::files::{
     Attributes, find_at, is_allowed, is_dir, kind, link_target, make_plain_dir, remove,
     set_modified,
 };
-use super::outline::{OUTLINE, Outline, Outlined};
-use super::room::Room;
-use super::tape::{Entry, Kind, Source, Tape};
+use crate::outline::{OUTLINE, Outline, Outlined};
+use crate::room::Room;
+use crate::tar::{Entry, Kind, Source, Tape};
 
 /// Result of unpacking a layer.
 #[derive(Debug)]
@@ -45,13 +45,13 @@ pub(crate) struct UnpackedLayer {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Needs {
     /// Directories that hold something of the layer, but that it does not describe.
-    pub(super) parents: BTreeSet<PathBuf>,
+    pub(crate) parents: BTreeSet<PathBuf>,
     /// Paths of lower layers that this layer removes.
-    pub(super) removed: BTreeSet<PathBuf>,
+    pub(crate) removed: BTreeSet<PathBuf>,
     /// Directories whose earlier content it removes.
-    pub(super) emptied: BTreeSet<PathBuf>,
+    pub(crate) emptied: BTreeSet<PathBuf>,
     /// Names for files that it does not hold, with their turn and the file's name.
-    pub(super) links: BTreeMap<PathBuf, (u64, PathBuf)>,
+    pub(crate) links: BTreeMap<PathBuf, (u64, PathBuf)>,
 }
 
 impl Needs {
@@ -121,17 +121,17 @@ struct EntryError {
 }
 
 /// The directory of a layer, by paths without links.
-pub(super) struct Layer(pub(super) Root);
+pub(crate) struct Layer(pub(crate) Root);
 
 impl Layer {
     /// The directory itself, not one that a link leads to.
-    pub(super) fn open_dir(&self, path: &Path) -> io::Result<OwnedFd> {
+    pub(crate) fn open_dir(&self, path: &Path) -> io::Result<OwnedFd> {
         self.0.open_plain(path, OFlag::O_RDONLY | OFlag::O_DIRECTORY)
     }
 
     /// Finds the entry at `path`; `None` when it is missing, or when something above it is no
     /// directory.
-    pub(super) fn find(&self, path: &Path) -> io::Result<Option<(OwnedFd, libc::stat)>> {
+    pub(crate) fn find(&self, path: &Path) -> io::Result<Option<(OwnedFd, libc::stat)>> {
         match self.0.open_plain(path, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
             Ok(fd) => {
                 let stat = nix::sys::stat::fstat(&fd)?;
@@ -152,7 +152,7 @@ impl Layer {
     }
 
     /// Another name for what stands at `target`.
-    pub(super) fn link(&self, target: &Path, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
+    pub(crate) fn link(&self, target: &Path, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
         let target_name = target.file_name().ok_or_else(|| bad("a link to the root"))?;
         let from = self.open_dir(target.parent().unwrap_or(Path::new("")))?;
         Ok(linkat(&from, target_name, parent, name, AtFlags::empty())?)
@@ -325,7 +325,7 @@ impl Unpacker {
 }
 
 /// Relative, without `.`. Refuses `..`, and paths that are too long.
-pub(super) fn clean_path(path: &Path) -> io::Result<PathBuf> {
+pub(crate) fn clean_path(path: &Path) -> io::Result<PathBuf> {
     let mut clean = PathBuf::new();
     for component in path.components() {
         match component {
@@ -342,7 +342,7 @@ pub(super) fn clean_path(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Creates an entry with its content, and returns its descriptor. The caller creates hard links.
-pub(super) fn create<R: Source>(
+pub(crate) fn create<R: Source>(
     entry: &Entry,
     parent: &OwnedFd,
     name: &OsStr,
@@ -364,7 +364,7 @@ pub(super) fn create<R: Source>(
     }
 }
 
-pub(super) fn attributes(entry: &Entry) -> Attributes {
+pub(crate) fn attributes(entry: &Entry) -> Attributes {
     let allowed = entry.attributes.iter().filter(|(name, _)| is_allowed(name));
     Attributes {
         uid: entry.uid,
@@ -375,11 +375,11 @@ pub(super) fn attributes(entry: &Entry) -> Attributes {
     }
 }
 
-pub(super) fn modified(entry: &Entry) -> TimeSpec {
+pub(crate) fn modified(entry: &Entry) -> TimeSpec {
     TimeSpec::new(entry.modified.seconds, entry.modified.nanoseconds.into())
 }
 
-pub(super) fn bad(problem: impl Into<String>) -> io::Error {
+pub(crate) fn bad(problem: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, problem.into())
 }
 
@@ -391,7 +391,7 @@ const BYTES_MAX: u64 = 256 * 1024 * 1024 * 1024;
 const NEEDS_MAX: usize = 1_000_000;
 
 /// For paths that are kept in memory: enough for two million directories with typical names.
-pub(super) const PATHS_BYTES_MAX: usize = 256 << 20;
+pub(crate) const PATHS_BYTES_MAX: usize = 256 << 20;
 
 /// An archive's path can be a megabyte long, which is too much for an error message.
 const SHOWN_BYTES_MAX: usize = 512;

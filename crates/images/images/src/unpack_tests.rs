@@ -3,11 +3,11 @@
 use std::io::Write;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 
+use registry::digest_of;
 use tar::{EntryType, Header};
 
 use super::*;
-use crate::image::digest::digest_of;
-use crate::image::settle::settle;
+use crate::settle::settle;
 
 struct Archive(tar::Builder<Vec<u8>>);
 

@@ -14,21 +14,21 @@ use reqwest::header::{CONTENT_TYPE, HeaderMap, WWW_AUTHENTICATE};
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use serde::Deserialize;
 
-use super::reach::{Line, Way, is_wrong_way, read};
-use super::redirect::{self, Follow, SendError};
-use super::retry::{AskError, retry_after};
+use crate::redirect::{self, Follow, SendError};
+use crate::retry::{AskError, retry_after};
+use crate::transport::{Line, Way, is_wrong_way, read};
 
 /// The registry as it is spoken to.
 #[derive(Clone, Copy)]
-pub(super) struct Registry<'a> {
-    pub(super) line: &'a Line,
+pub(crate) struct Registry<'a> {
+    pub(crate) line: &'a Line,
     /// Rights that are wanted, with spaces between them; none to log in only.
-    pub(super) scopes: &'a str,
+    pub(crate) scopes: &'a str,
 }
 
 /// Credentials that a request carries, if any.
 #[derive(Clone, PartialEq, Eq)]
-pub(super) enum ClientAuth {
+pub(crate) enum ClientAuth {
     Anonymous,
     Basic(String, String),
     Bearer(String),
@@ -41,7 +41,7 @@ impl std::fmt::Debug for ClientAuth {
 }
 
 impl ClientAuth {
-    pub(super) fn sign(&self, request: RequestBuilder) -> RequestBuilder {
+    pub(crate) fn sign(&self, request: RequestBuilder) -> RequestBuilder {
         match self {
             Self::Anonymous => request,
             Self::Basic(name, password) => request.basic_auth(name, Some(password)),
@@ -52,14 +52,14 @@ impl ClientAuth {
 
 /// Credentials that the client is to show for pulling, and their lifetime.
 #[derive(Debug, PartialEq)]
-pub(super) struct Login {
-    pub(super) auth: ClientAuth,
+pub(crate) struct Login {
+    pub(crate) auth: ClientAuth,
     /// How long it holds; `None` for what does not end.
-    pub(super) lasts: Option<Duration>,
+    pub(crate) lasts: Option<Duration>,
 }
 
 #[derive(Debug)]
-pub(super) enum LoginError {
+pub(crate) enum LoginError {
     /// Worth another try, after so long if the server said it.
     Later {
         error: RuntimeError,
@@ -72,7 +72,7 @@ pub(super) enum LoginError {
 
 /// Authentication that a server demands.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum AuthDemand {
+pub(crate) enum AuthDemand {
     Nothing,
     Password,
     Token(Challenge),
@@ -81,7 +81,7 @@ pub(super) enum AuthDemand {
 impl AuthDemand {
     /// Of all that a server takes, in one header or in several, a token as docker prefers it
     /// (`distribution/registry/client/auth`, whose handler of tokens comes first).
-    pub(super) fn of(headers: &HeaderMap) -> Self {
+    pub(crate) fn of(headers: &HeaderMap) -> Self {
         let all = headers.get_all(WWW_AUTHENTICATE);
         let mut asked = Self::Nothing;
         for header in all.iter().filter_map(|header| header.to_str().ok()) {
@@ -95,7 +95,7 @@ impl AuthDemand {
 
     /// The scopes that a rejected token lacks. Other challenges are no guide: GHCR puts a
     /// placeholder into its `scope`.
-    pub(super) fn missing_scopes(&self) -> &str {
+    pub(crate) fn missing_scopes(&self) -> &str {
         match self {
             Self::Token(challenge) if challenge.error == "insufficient_scope" => &challenge.scope,
             _ => "",
@@ -104,7 +104,7 @@ impl AuthDemand {
 }
 
 /// The first way to a registry that leads to one, and what it wants to be shown.
-pub(super) async fn open(host: &str, ways: &[Way]) -> Result<(Line, AuthDemand), LoginError> {
+pub(crate) async fn open(host: &str, ways: &[Way]) -> Result<(Line, AuthDemand), LoginError> {
     let late = |_| LoginError::Later {
         error: refused("log in to the registry", format!("{host} does not answer in time")),
         after: None,
@@ -146,7 +146,7 @@ fn asked(registry: &Registry<'_>, answer: &Response) -> Result<AuthDemand, Login
 }
 
 /// Gets what the registry wants to be shown, from its token server if it has one.
-pub(super) async fn log_in(
+pub(crate) async fn log_in(
     registry: &Registry<'_>,
     asked: AuthDemand,
     credentials: Option<&RegistryAuth>,
@@ -161,7 +161,7 @@ pub(super) async fn log_in(
 }
 
 /// Checks that the registry accepts the credentials, which not every way to log in tells.
-pub(super) async fn check(
+pub(crate) async fn check(
     host: &str,
     ways: &[Way],
     credentials: &RegistryAuth,
@@ -337,10 +337,10 @@ impl Tokens {
 
 /// `Bearer realm="…",service="…"`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Challenge {
+pub(crate) struct Challenge {
     realm: String,
     service: String,
-    pub(super) scope: String,
+    pub(crate) scope: String,
     error: String,
 }
 
@@ -405,7 +405,7 @@ const TOKEN_SECONDS_MAX: f64 = 86_400.0;
 const ANSWER_BYTES_MAX: usize = 256 * 1024;
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use std::io::{Read, Write};
     use std::net::TcpListener;
 
@@ -437,9 +437,7 @@ pub(super) mod tests {
 
     /// Answers requests one after the other, each with the next of `answers`, in which `ADDRESS`
     /// stands for its own; gives back what it was asked.
-    pub(in super::super) fn serve(
-        answers: Vec<String>,
-    ) -> (String, std::thread::JoinHandle<Vec<String>>) {
+    pub(crate) fn serve(answers: Vec<String>) -> (String, std::thread::JoinHandle<Vec<String>>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let own = address.clone();
@@ -467,7 +465,7 @@ pub(super) mod tests {
         (address, server)
     }
 
-    pub(in super::super) fn http(status: &str, headers: &str, body: &str) -> String {
+    pub(crate) fn http(status: &str, headers: &str, body: &str) -> String {
         let length = body.len();
         format!(
             "HTTP/1.1 {status}\r\n{headers}Content-Length: {length}\r\nConnection: close\r\n\r\n\
@@ -475,7 +473,7 @@ pub(super) mod tests {
         )
     }
 
-    pub(in super::super) const CHALLENGE: &str =
+    pub(crate) const CHALLENGE: &str =
         "WWW-Authenticate: Bearer realm=\"http://ADDRESS/token\",service=\"reg\"\r\n";
 
     fn identity() -> Option<RegistryAuth> {

@@ -8,7 +8,7 @@
 mod auth;
 #[cfg(test)]
 mod tests;
-pub(super) mod upload;
+pub(crate) mod upload;
 
 use std::io;
 use std::sync::Arc;
@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use interfaces::runtime::{RegistryAuth, RuntimeError};
 use interfaces::runtime_errors::{invalid, refused};
 use reqwest::header::{ACCEPT, RANGE};
@@ -25,14 +26,17 @@ use tokio::sync::mpsc;
 use types::ImageName;
 
 use self::auth::{ForeignToken, Pass, Purpose};
-use super::digest::digest_of;
-use super::login::LoginError;
-use super::manifest::Descriptor;
-use super::reach::{STALL_LIMIT, Way, read, ways};
-use super::retry::{AskError, pause};
-use super::{DOCUMENT_BYTES_MAX, is_digest};
+use crate::auth::LoginError;
+use crate::digest::digest_of;
+use crate::manifest::{
+    Descriptor, Manifest, ManifestIndex, architecture, choose_platform, is_index,
+};
+use crate::proof::ManifestChain;
+use crate::retry::{AskError, pause};
+use crate::transport::{STALL_LIMIT, Way, read, ways};
+use crate::{DOCUMENT_BYTES_MAX, is_digest};
 
-pub(super) struct Session {
+pub struct Session {
     /// `index.docker.io`, `host:port`.
     host: String,
     repository: String,
@@ -43,12 +47,12 @@ pub(super) struct Session {
     /// Purpose of all requests, for messages.
     step: &'static str,
     /// A tag or a digest.
-    pub(super) reference: String,
+    pub(crate) reference: String,
     credentials: Option<RegistryAuth>,
     reach: Reach,
-    pub(super) retries: u32,
+    pub(crate) retries: u32,
     /// As the user wrote it, for messages.
-    pub(super) text: String,
+    pub(crate) text: String,
     /// One logs in, the others wait for it.
     pass: tokio::sync::Mutex<Option<Arc<Pass>>>,
     foreign_token: std::sync::Mutex<Option<ForeignToken>>,
@@ -67,7 +71,7 @@ enum Reach {
 }
 
 impl Session {
-    pub(super) fn new(
+    pub(crate) fn new(
         name: &ImageName,
         text: &str,
         credentials: Option<RegistryAuth>,
@@ -97,7 +101,7 @@ impl Session {
 
     /// The same repository on a mirror, `https://host[:port]`, which is given no login and one
     /// chance.
-    pub(super) fn mirrored(
+    pub(crate) fn mirrored(
         name: &ImageName,
         text: &str,
         mirror: &str,
@@ -112,7 +116,7 @@ impl Session {
     }
 
     /// Returns the digest that names the content; `None` when it is not named by its digest.
-    pub(super) fn digest(&self) -> Option<&str> {
+    pub(crate) fn digest(&self) -> Option<&str> {
         Some(self.reference.as_str()).filter(|reference| is_digest(reference))
     }
 
@@ -165,8 +169,44 @@ impl Session {
         Ok(pass.line.url(&format!("/v2/{}/{path}", self.repository)))
     }
 
+    /// The manifest for this machine, the digest of the one that was asked for, and the documents
+    /// that lead from that digest to the manifest.
+    pub fn manifest(
+        &self,
+    ) -> BoxFuture<'_, Result<(Manifest, String, ManifestChain), RuntimeError>> {
+        Box::pin(async move {
+            let (mut bytes, digest) = self.manifest_bytes(&self.reference).await?;
+            if let Some(wanted) = self.digest()
+                && wanted != digest
+            {
+                return Err(refused("pull the image", format!("{wanted} has content {digest}")));
+            }
+            let mut chain = ManifestChain::default();
+            for _ in 0..=NESTING_MAX {
+                chain.0.push(String::from_utf8_lossy(&bytes).into_owned());
+                if !is_index(&bytes) {
+                    return Ok((self.parse(&bytes)?, digest, chain));
+                }
+                let index: ManifestIndex = self.parse(&bytes)?;
+                let chosen = choose_platform(&index.manifests).ok_or_else(|| {
+                    RuntimeError::ImageMissing {
+                        reference: self.text.clone(),
+                        detail: format!(": it has no variant for linux/{}", architecture()),
+                    }
+                })?;
+                let (next, actual) = self.manifest_bytes(&chosen.digest).await?;
+                if actual != chosen.digest {
+                    let problem = format!("{} has content {actual}", chosen.digest);
+                    return Err(refused("pull the image", problem));
+                }
+                bytes = next;
+            }
+            Err(refused("pull the image", "its indexes are nested too deep"))
+        })
+    }
+
     /// The manifest under a tag or a digest, and its own digest.
-    pub(super) async fn manifest_bytes(
+    pub(crate) async fn manifest_bytes(
         &self,
         reference: &str,
     ) -> Result<(Bytes, String), RuntimeError> {
@@ -198,7 +238,7 @@ impl Session {
         Ok((bytes.into(), digest))
     }
 
-    pub(super) fn parse<T: serde::de::DeserializeOwned>(
+    pub(crate) fn parse<T: serde::de::DeserializeOwned>(
         &self,
         bytes: &[u8],
     ) -> Result<T, RuntimeError> {
@@ -207,54 +247,61 @@ impl Session {
     }
 
     /// A small blob, checked.
-    pub(super) async fn document(&self, descriptor: &Descriptor) -> Result<Vec<u8>, RuntimeError> {
-        check_descriptor(descriptor)?;
-        let (sender, mut receiver) = mpsc::channel::<io::Result<Bytes>>(CHUNKS_MAX);
-        // Owns the receiver, so that the download stops when the blob is too large.
-        let collect = async move {
-            let mut bytes = Vec::new();
-            while let Some(Ok(chunk)) = receiver.recv().await {
-                bytes.extend_from_slice(&chunk);
-                if bytes.len() as u64 > DOCUMENT_BYTES_MAX {
-                    break;
+    pub fn document<'a>(
+        &'a self,
+        descriptor: &'a Descriptor,
+    ) -> BoxFuture<'a, Result<Vec<u8>, RuntimeError>> {
+        Box::pin(async move {
+            check_descriptor(descriptor)?;
+            let (sender, mut receiver) = mpsc::channel::<io::Result<Bytes>>(CHUNKS_MAX);
+            // Owns the receiver, so that the download stops when the blob is too large.
+            let collect = async move {
+                let mut bytes = Vec::new();
+                while let Some(Ok(chunk)) = receiver.recv().await {
+                    bytes.extend_from_slice(&chunk);
+                    if bytes.len() as u64 > DOCUMENT_BYTES_MAX {
+                        break;
+                    }
                 }
+                bytes
+            };
+            let (downloaded, bytes) =
+                futures::join!(self.download(descriptor, sender, &|_| ()), collect);
+            downloaded?;
+            let actual = digest_of(&bytes);
+            if actual != descriptor.digest {
+                let problem = format!("{} has content {actual}", descriptor.digest);
+                return Err(refused("pull the image", problem));
             }
-            bytes
-        };
-        let (downloaded, bytes) =
-            futures::join!(self.download(descriptor, sender, |_| ()), collect);
-        downloaded?;
-        let actual = digest_of(&bytes);
-        if actual != descriptor.digest {
-            let problem = format!("{} has content {actual}", descriptor.digest);
-            return Err(refused("pull the image", problem));
-        }
-        Ok(bytes)
+            Ok(bytes)
+        })
     }
 
     /// Sends a blob in pieces; after an interruption it goes on where it was.
-    pub(super) async fn download(
-        &self,
-        descriptor: &Descriptor,
+    pub fn download<'a>(
+        &'a self,
+        descriptor: &'a Descriptor,
         sender: mpsc::Sender<io::Result<Bytes>>,
-        progress: impl Fn(u64),
-    ) -> Result<(), Download> {
-        let mut offset = 0u64;
-        let mut failures = 0u32;
-        loop {
-            let before = offset;
-            match self.download_once(descriptor, &sender, &mut offset, &progress).await {
-                Ok(()) => return Ok(()),
-                Err(Download::Broken(error)) => {
-                    failures = if offset > before { 1 } else { failures + 1 };
-                    if failures > self.retries || error.is_final() {
-                        return Err(Download::Failed(self.explain(error)));
+        progress: &'a (dyn Fn(u64) + Sync),
+    ) -> BoxFuture<'a, Result<(), Download>> {
+        Box::pin(async move {
+            let mut offset = 0u64;
+            let mut failures = 0u32;
+            loop {
+                let before = offset;
+                match self.download_once(descriptor, &sender, &mut offset, progress).await {
+                    Ok(()) => return Ok(()),
+                    Err(Download::Broken(error)) => {
+                        failures = if offset > before { 1 } else { failures + 1 };
+                        if failures > self.retries || error.is_final() {
+                            return Err(Download::Failed(self.explain(error)));
+                        }
+                        tokio::time::sleep(error.pause(failures)).await;
                     }
-                    tokio::time::sleep(error.pause(failures)).await;
+                    Err(other) => return Err(other),
                 }
-                Err(other) => return Err(other),
             }
-        }
+        })
     }
 
     async fn download_once(
@@ -262,7 +309,7 @@ impl Session {
         descriptor: &Descriptor,
         sender: &mpsc::Sender<io::Result<Bytes>>,
         offset: &mut u64,
-        progress: &impl Fn(u64),
+        progress: &(dyn Fn(u64) + Sync),
     ) -> Result<(), Download> {
         let from = *offset;
         let path = format!("blobs/{}", descriptor.digest);
@@ -332,7 +379,7 @@ impl Session {
 }
 
 /// How a download can end early.
-pub(super) enum Download {
+pub enum Download {
     /// The connection or the registry; worth another try.
     Broken(AskError),
     /// No more tries.
@@ -351,7 +398,7 @@ impl From<Download> for RuntimeError {
     }
 }
 
-pub(super) fn check_descriptor(descriptor: &Descriptor) -> Result<(), RuntimeError> {
+pub fn check_descriptor(descriptor: &Descriptor) -> Result<(), RuntimeError> {
     if is_digest(&descriptor.digest) {
         return Ok(());
     }
@@ -364,7 +411,10 @@ const MANIFEST_TYPES: &str = "application/vnd.oci.image.manifest.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json";
 
 /// Pieces between download and unpacking, each of up to some hundred kilobytes.
-pub(super) const CHUNKS_MAX: usize = 4;
+pub const CHUNKS_MAX: usize = 4;
+
+/// Indexes inside indexes.
+const NESTING_MAX: u32 = 3;
 
 /// Tries without any progress.
 const RETRIES_MAX: u32 = 5;

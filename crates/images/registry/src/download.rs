@@ -8,13 +8,14 @@ use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use interfaces::runtime::{BoxStream, RuntimeError};
 use interfaces::runtime_errors::{failed, invalid, refused};
 use reqwest::{Url, header};
 
-use super::reach::{Line, Way};
-use super::redirect::{self, Follow};
-use crate::ContainerRuntime;
+use crate::RegistryClient;
+use crate::redirect::{self, Follow};
+use crate::transport::{Line, Way};
 
 /// A client for a server, with this node's authorities and proxies. It follows no redirection, and
 /// each request needs a limit of time.
@@ -23,56 +24,63 @@ pub fn http_client(server: &Url) -> Result<reqwest::Client, RuntimeError> {
     Ok(Line::new(server.authority(), way)?.patient)
 }
 
-impl ContainerRuntime {
+impl RegistryClient {
     /// The body of the answer to a GET of `url`; without a scheme that is HTTP.
-    pub async fn download(&self, url: &str) -> Result<BoxStream<io::Result<Bytes>>, RuntimeError> {
-        Ok(self.download_with(url, None).await?.0)
+    pub fn download<'a>(
+        &'a self,
+        url: &'a str,
+    ) -> BoxFuture<'a, Result<BoxStream<io::Result<Bytes>>, RuntimeError>> {
+        Box::pin(async move { Ok(self.download_with(url, None).await?.0) })
     }
 
     /// The same with an `Authorization` header, and with the time of the file's last change.
-    pub async fn download_with(
-        &self,
-        url: &str,
+    pub fn download_with<'a>(
+        &'a self,
+        url: &'a str,
         authorization: Option<String>,
-    ) -> Result<(BoxStream<io::Result<Bytes>>, Option<SystemTime>), RuntimeError> {
-        let step = "download the file";
-        let whole = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
-        let url = Url::parse(&whole).map_err(|error| invalid("fromSrc", error.to_string()))?;
-        if !matches!(url.scheme(), "http" | "https") {
-            return Err(invalid(
-                "fromSrc",
-                format!("unsupported protocol scheme {:?}", url.scheme()),
-            ));
-        }
-        let host = url.authority().rsplit('@').next().unwrap_or_default();
-        let (client, follow) = match Line::new(host, Way::Checked) {
-            // Without CA certificates, a redirect to HTTPS could not be verified.
-            Err(_) if url.scheme() == "http" => {
-                (Line::new(host, Way::Plain)?.client, Follow::SameOrigin)
+    ) -> BoxFuture<'a, Result<(BoxStream<io::Result<Bytes>>, Option<SystemTime>), RuntimeError>>
+    {
+        Box::pin(async move {
+            let step = "download the file";
+            let whole = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
+            let url = Url::parse(&whole).map_err(|error| invalid("fromSrc", error.to_string()))?;
+            if !matches!(url.scheme(), "http" | "https") {
+                return Err(invalid(
+                    "fromSrc",
+                    format!("unsupported protocol scheme {:?}", url.scheme()),
+                ));
             }
-            line => (line?.client, Follow::Anywhere),
-        };
-        let origin = url.origin();
-        // The client turns a login in the URL into a header, which the same server may see again.
-        let first = client.get(url.clone()).build();
-        let first = first.map_err(|error| failed(step, &error.without_url()))?;
-        let in_url = first.headers().get(header::AUTHORIZATION).and_then(|one| one.to_str().ok());
-        let authorization = authorization.or(in_url.map(str::to_owned));
-        let url = first.url().clone();
-        let get = |hop: Url| match &authorization {
-            Some(value) if hop.origin() == origin => {
-                client.get(hop).header(header::AUTHORIZATION, value)
+            let host = url.authority().rsplit('@').next().unwrap_or_default();
+            let (client, follow) = match Line::new(host, Way::Checked) {
+                // Without CA certificates, a redirect to HTTPS could not be verified.
+                Err(_) if url.scheme() == "http" => {
+                    (Line::new(host, Way::Plain)?.client, Follow::SameOrigin)
+                }
+                line => (line?.client, Follow::Anywhere),
+            };
+            let origin = url.origin();
+            // The client turns a login in the URL into a header, which the same server may see again.
+            let first = client.get(url.clone()).build();
+            let first = first.map_err(|error| failed(step, &error.without_url()))?;
+            let in_url =
+                first.headers().get(header::AUTHORIZATION).and_then(|one| one.to_str().ok());
+            let authorization = authorization.or(in_url.map(str::to_owned));
+            let url = first.url().clone();
+            let get = |hop: Url| match &authorization {
+                Some(value) if hop.origin() == origin => {
+                    client.get(hop).header(header::AUTHORIZATION, value)
+                }
+                _ => client.get(hop),
+            };
+            let answer = redirect::send(url, follow, get).await;
+            let answer = answer.map_err(|error| failed(step, &error))?;
+            if !answer.status().is_success() {
+                return Err(refused(step, format!("the server answers {}", answer.status())));
             }
-            _ => client.get(hop),
-        };
-        let answer = redirect::send(url, follow, get).await;
-        let answer = answer.map_err(|error| failed(step, &error))?;
-        if !answer.status().is_success() {
-            return Err(refused(step, format!("the server answers {}", answer.status())));
-        }
-        let modified = answer.headers().get(header::LAST_MODIFIED);
-        let modified =
-            modified.and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
-        Ok((Box::pin(answer.bytes_stream().map_err(io::Error::other)), modified))
+            let modified = answer.headers().get(header::LAST_MODIFIED);
+            let modified =
+                modified.and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
+            Ok((Box::pin(answer.bytes_stream().map_err(io::Error::other)), modified))
+        })
     }
 }

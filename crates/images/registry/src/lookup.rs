@@ -4,70 +4,101 @@
 //! Does not know: this node's images. Invariant: a login is sent only to the registry that was
 //! named.
 
+use futures::future::BoxFuture;
 use interfaces::runtime::{RegistryAuth, RuntimeError};
 use interfaces::runtime_errors::refused;
 
-use super::ImageConfig;
-use super::login::{LoginError, check};
-use super::manifest::{Manifest, ManifestIndex};
-use super::proof::ManifestChain;
-use super::pull::{Ways, is_index};
-use super::reach::ways;
-use super::reference::parse_name;
-use super::session::Session;
-use crate::facts::RemoteImage;
+use crate::ImageConfig;
+use crate::RegistryClient;
+use crate::auth::{LoginError, check};
+use crate::client::Session;
+use crate::manifest::{Manifest, ManifestIndex, is_index};
+use crate::parse_name;
+use crate::proof::ManifestChain;
+use crate::transport::ways;
 
-/// Returns the registry's descriptor of an image, without pulling the image.
-pub(crate) async fn look_up(
-    reference: &str,
-    auth: Option<RegistryAuth>,
-    ways: &Ways<'_>,
-) -> Result<RemoteImage, RuntimeError> {
-    let name = parse_name(reference)?;
-    for session in ways.mirrors(&name, reference) {
-        if let Ok(found) = ask(&session).await {
-            return Ok(found);
-        }
-    }
-    // Somebody waits, who can go on without.
-    let mut session = Session::new(&name, reference, auth, ways.insecure);
-    session.retries = 0;
-    ask(&session).await
+/// Manifest descriptor that a registry has under an image's name, and the platforms of the image.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RemoteImage {
+    pub media_type: String,
+    pub digest: String,
+    pub size: u64,
+    /// Architecture and system of each variant.
+    pub platforms: Vec<(String, String)>,
 }
 
-/// Returns the configuration of an image's variant for this machine.
-pub(crate) async fn config(
-    reference: &str,
-    auth: Option<RegistryAuth>,
-    ways: &Ways<'_>,
-) -> Result<Vec<u8>, RuntimeError> {
-    let name = parse_name(reference)?;
-    let fetch = |session: Session| async move {
-        session.document(&session.manifest().await?.0.config).await
-    };
-    for session in ways.mirrors(&name, reference) {
-        if let Ok(found) = fetch(session).await {
-            return Ok(found);
-        }
+impl RegistryClient {
+    /// Returns the registry's descriptor of an image, without pulling the image.
+    pub fn look_up<'a>(
+        &'a self,
+        reference: &'a str,
+        auth: Option<RegistryAuth>,
+    ) -> BoxFuture<'a, Result<RemoteImage, RuntimeError>> {
+        Box::pin(async move {
+            let name = parse_name(reference)?;
+            for session in self.mirror_sessions(&name, reference) {
+                if let Ok(found) = ask(&session).await {
+                    return Ok(found);
+                }
+            }
+            // Somebody waits, who can go on without.
+            let mut session = self.session(&name, reference, auth);
+            session.retries = 0;
+            ask(&session).await
+        })
     }
-    fetch(Session::new(&name, reference, auth, ways.insecure)).await
-}
 
-/// Returns the manifests that lead from a reference to its image for this machine.
-pub(crate) async fn manifests(
-    reference: &str,
-    auth: Option<RegistryAuth>,
-    ways: &Ways<'_>,
-) -> Result<ManifestChain, RuntimeError> {
-    let name = parse_name(reference)?;
-    for session in ways.mirrors(&name, reference) {
-        if let Ok((_, _, chain)) = session.manifest().await {
-            return Ok(chain);
-        }
+    /// Returns the configuration of an image's variant for this machine.
+    pub fn config<'a>(
+        &'a self,
+        reference: &'a str,
+        auth: Option<RegistryAuth>,
+    ) -> BoxFuture<'a, Result<Vec<u8>, RuntimeError>> {
+        Box::pin(async move {
+            let name = parse_name(reference)?;
+            let fetch = |session: Session| async move {
+                session.document(&session.manifest().await?.0.config).await
+            };
+            for session in self.mirror_sessions(&name, reference) {
+                if let Ok(found) = fetch(session).await {
+                    return Ok(found);
+                }
+            }
+            fetch(self.session(&name, reference, auth)).await
+        })
     }
-    let mut session = Session::new(&name, reference, auth, ways.insecure);
-    session.retries = 0;
-    Ok(session.manifest().await?.2)
+
+    /// Returns the manifests that lead from a reference to its image for this machine.
+    pub fn manifests<'a>(
+        &'a self,
+        reference: &'a str,
+        auth: Option<RegistryAuth>,
+    ) -> BoxFuture<'a, Result<ManifestChain, RuntimeError>> {
+        Box::pin(async move {
+            let name = parse_name(reference)?;
+            for session in self.mirror_sessions(&name, reference) {
+                if let Ok((_, _, chain)) = session.manifest().await {
+                    return Ok(chain);
+                }
+            }
+            let mut session = self.session(&name, reference, auth);
+            session.retries = 0;
+            Ok(session.manifest().await?.2)
+        })
+    }
+
+    /// Checks that a registry, named as docker's clients name it, accepts these credentials.
+    pub fn check_login<'a>(
+        &'a self,
+        registry: &'a str,
+        auth: &'a RegistryAuth,
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            let host = api_host(registry);
+            let checked = check(host, &ways(host, &self.insecure).await, auth).await;
+            checked.map_err(|error| login_failed(host, error))
+        })
+    }
 }
 
 async fn ask(session: &Session) -> Result<RemoteImage, RuntimeError> {
@@ -89,19 +120,8 @@ async fn ask(session: &Session) -> Result<RemoteImage, RuntimeError> {
     Ok(RemoteImage { media_type, digest, size, platforms })
 }
 
-/// Checks that a registry, named as docker's clients name it, accepts these credentials.
-pub(crate) async fn check_login(
-    registry: &str,
-    auth: &RegistryAuth,
-    insecure: &[String],
-) -> Result<(), RuntimeError> {
-    let host = api_host(registry);
-    let checked = check(host, &ways(host, insecure).await, auth).await;
-    checked.map_err(|error| login_failed(host, error))
-}
-
 /// The host that answers for a registry's name or address.
-pub(super) fn api_host(registry: &str) -> &str {
+pub(crate) fn api_host(registry: &str) -> &str {
     let host = registry.trim_start_matches("https://").trim_start_matches("http://");
     match host.split('/').next().unwrap_or_default() {
         "" | "docker.io" => "index.docker.io",
@@ -109,7 +129,7 @@ pub(super) fn api_host(registry: &str) -> &str {
     }
 }
 
-pub(super) fn login_failed(host: &str, error: LoginError) -> RuntimeError {
+pub(crate) fn login_failed(host: &str, error: LoginError) -> RuntimeError {
     match error {
         LoginError::Denied(words) => {
             refused("log in to the registry", format!("{host}: unauthorized: {words}"))

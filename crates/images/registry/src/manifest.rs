@@ -11,51 +11,57 @@ use serde::Deserialize;
 /// Points at a blob or another manifest.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub(crate) struct Descriptor {
+pub struct Descriptor {
     #[serde(default)]
-    pub(crate) media_type: String,
-    pub(crate) digest: String,
+    pub media_type: String,
+    pub digest: String,
     #[serde(default)]
-    pub(crate) size: u64,
+    pub size: u64,
     #[serde(default)]
-    pub(crate) platform: Option<Platform>,
+    pub platform: Option<Platform>,
     #[serde(default)]
-    pub(crate) annotations: BTreeMap<String, String>,
+    pub annotations: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub(crate) struct Platform {
+pub struct Platform {
     #[serde(default)]
-    pub(crate) architecture: String,
+    pub architecture: String,
     #[serde(default)]
-    pub(crate) os: String,
+    pub os: String,
     #[serde(default)]
-    pub(crate) variant: Option<String>,
+    pub variant: Option<String>,
 }
 
 /// One image.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub(crate) struct Manifest {
-    pub(crate) config: Descriptor,
+pub struct Manifest {
+    pub config: Descriptor,
     #[serde(default)]
-    pub(crate) layers: Vec<Descriptor>,
+    pub layers: Vec<Descriptor>,
 }
 
 /// One image for several platforms.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub(crate) struct ManifestIndex {
+pub struct ManifestIndex {
     #[serde(default)]
-    pub(crate) manifests: Vec<Descriptor>,
+    pub manifests: Vec<Descriptor>,
 }
 
 impl Descriptor {
-    pub(crate) fn is_index(&self) -> bool {
+    pub fn is_index(&self) -> bool {
         self.media_type.contains("image.index") || self.media_type.contains("manifest.list")
     }
 }
 
+/// Returns `true` if a document is an index rather than a single manifest.
+pub fn is_index(bytes: &[u8]) -> bool {
+    serde_json::from_slice::<serde_json::Value>(bytes)
+        .is_ok_and(|value| value.get("manifests").is_some())
+}
+
 /// The best entry for this machine; attestations and foreign platforms are passed over.
-pub(crate) fn choose_platform(entries: &[Descriptor]) -> Option<&Descriptor> {
+pub fn choose_platform(entries: &[Descriptor]) -> Option<&Descriptor> {
     choose(entries, architecture(), variant())
 }
 
@@ -89,7 +95,7 @@ fn level(variant: &str) -> Option<u32> {
 }
 
 /// This machine in the words of images.
-pub(crate) fn architecture() -> &'static str {
+pub fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",

@@ -6,28 +6,28 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::digest::digest_of;
-use super::manifest::{Manifest, ManifestIndex, choose_platform};
+use crate::digest::digest_of;
+use crate::manifest::{Manifest, ManifestIndex, choose_platform};
 
 /// The documents from a digest down to one platform's manifest, exactly as the registry sent them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ManifestChain(pub(crate) Vec<String>);
+pub struct ManifestChain(pub Vec<String>);
 
 impl ManifestChain {
     /// The digest that the chain starts from.
-    pub(crate) fn digest(&self) -> Option<String> {
+    pub fn digest(&self) -> Option<String> {
         self.0.first().map(|document| digest_of(document.as_bytes()))
     }
 
     /// `true` if a pull of `digest` on this machine would give the image `id`.
-    pub(crate) fn proves(&self, digest: &str, id: &str) -> bool {
+    pub fn proves(&self, digest: &str, id: &str) -> bool {
         let mut expected = digest.to_owned();
         for document in &self.0 {
             let bytes = document.as_bytes();
             if digest_of(bytes) != expected {
                 return false;
             }
-            if !super::pull::is_index(bytes) {
+            if !super::manifest::is_index(bytes) {
                 let manifest = serde_json::from_slice::<Manifest>(bytes);
                 return manifest.is_ok_and(|manifest| manifest.config.digest == id);
             }
@@ -44,7 +44,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::image::manifest::architecture;
+    use crate::manifest::architecture;
 
     fn manifest(id: &str) -> String {
         json!({ "config": { "mediaType": "", "digest": id, "size": 1 }, "layers": [] }).to_string()

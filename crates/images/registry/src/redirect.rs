@@ -8,7 +8,7 @@ use reqwest::{Method, RequestBuilder, Response, StatusCode, Url};
 
 /// Where a request may be redirected to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Follow {
+pub(crate) enum Follow {
     /// For content that is verified by its digest, and for insecure registries.
     Anywhere,
     /// Any server, but never from HTTPS to HTTP.
@@ -19,7 +19,7 @@ pub(super) enum Follow {
 
 /// Why a request got no final response.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum SendError {
+pub enum SendError {
     #[error(transparent)]
     Http(reqwest::Error),
     #[error("it redirects more than {REDIRECTS_MAX} times")]
@@ -39,13 +39,13 @@ impl From<reqwest::Error> for SendError {
 
 impl SendError {
     /// Returns `true` if a retry would fail in the same way.
-    pub(super) fn is_final(&self) -> bool {
+    pub(crate) fn is_final(&self) -> bool {
         !matches!(self, Self::Http(error) if !error.is_builder())
     }
 }
 
 /// Sends the request that `build` creates for `url`, and again for the target of each redirect.
-pub(super) async fn send(
+pub(crate) async fn send(
     mut url: Url,
     follow: Follow,
     build: impl Fn(Url) -> RequestBuilder,
@@ -65,12 +65,12 @@ pub(super) async fn send(
 }
 
 /// The response's `Location`, which may be relative.
-pub(super) fn location(answer: &Response) -> Option<Url> {
+pub(crate) fn location(answer: &Response) -> Option<Url> {
     answer.url().join(answer.headers().get(LOCATION)?.to_str().ok()?).ok()
 }
 
 /// The scheme, host and port of a URL, for messages.
-pub(super) fn origin_of(url: &Url) -> String {
+pub(crate) fn origin_of(url: &Url) -> String {
     url.origin().ascii_serialization()
 }
 

@@ -12,12 +12,12 @@ use reqwest::header::RETRY_AFTER;
 use reqwest::{Response, StatusCode};
 use serde::Deserialize;
 
-use super::reach::read;
-use super::redirect::SendError;
+use crate::redirect::SendError;
+use crate::transport::read;
 
 /// Why a registry did not give what it was asked for.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum AskError {
+pub enum AskError {
     /// It answered, in the words of OCI's distribution specification if it knows them.
     #[error("it says {status}{words}")]
     Refused { status: StatusCode, codes: Vec<String>, words: String, after: Option<Duration> },
@@ -50,11 +50,11 @@ struct RegistryError {
 }
 
 impl AskError {
-    pub(super) fn broken(error: reqwest::Error) -> Self {
+    pub(crate) fn broken(error: reqwest::Error) -> Self {
         Self::Broken(error.into())
     }
 
-    pub(super) async fn check(answer: Response) -> Result<Response, Self> {
+    pub(crate) async fn check(answer: Response) -> Result<Response, Self> {
         let status = answer.status();
         if status.is_success() {
             return Ok(answer);
@@ -73,7 +73,7 @@ impl AskError {
         codes.iter().any(|code| wanted.contains(&code.as_str()))
     }
 
-    pub(super) fn status(&self) -> Option<StatusCode> {
+    pub(crate) fn status(&self) -> Option<StatusCode> {
         match self {
             Self::Refused { status, .. } => Some(*status),
             Self::Redirected { error, .. } => error.status(),
@@ -83,19 +83,19 @@ impl AskError {
 
     /// Returns `true` if a new token might help. Not every registry rejects an expired token with
     /// 401: ECR Public uses 400.
-    pub(super) fn may_be_about_the_login(&self) -> bool {
+    pub(crate) fn may_be_about_the_login(&self) -> bool {
         let Self::Refused { status, codes, .. } = self else { return false };
         *status == StatusCode::UNAUTHORIZED
             || matches!(*status, StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN)
                 && (codes.is_empty() || self.says(&["UNAUTHORIZED", "DENIED"]))
     }
 
-    pub(super) fn is_missing(&self) -> bool {
+    pub(crate) fn is_missing(&self) -> bool {
         self.status() == Some(StatusCode::NOT_FOUND)
             || self.says(&["MANIFEST_UNKNOWN", "NAME_UNKNOWN", "NOT_FOUND", "BLOB_UNKNOWN"])
     }
 
-    pub(super) fn is_denied(&self) -> bool {
+    pub(crate) fn is_denied(&self) -> bool {
         matches!(self.status(), Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN))
             || self.says(&["UNAUTHORIZED", "DENIED"])
     }
@@ -105,7 +105,7 @@ impl AskError {
     }
 
     /// Another try would give the same answer.
-    pub(super) fn is_final(&self) -> bool {
+    pub(crate) fn is_final(&self) -> bool {
         match self {
             Self::Refused { status, .. } => {
                 !self.is_limited()
@@ -122,21 +122,21 @@ impl AskError {
 
     /// How long to wait before the next try. A registry that has had too many requests gets more
     /// time than others.
-    pub(super) fn pause(&self, failures: u32) -> Duration {
+    pub(crate) fn pause(&self, failures: u32) -> Duration {
         let after = if let Self::Refused { after, .. } = self { *after } else { None };
         pause(if self.is_limited() { failures + 4 } else { failures }, after)
     }
 }
 
 /// The time that a registry asks for before the next try.
-pub(super) fn retry_after(answer: &Response) -> Option<Duration> {
+pub(crate) fn retry_after(answer: &Response) -> Option<Duration> {
     let after = answer.headers().get(RETRY_AFTER)?.to_str().ok()?;
     let until = || httpdate::parse_http_date(after).ok()?.duration_since(SystemTime::now()).ok();
     after.trim().parse().ok().map(Duration::from_secs).or_else(until)
 }
 
 /// How long to wait after so many failures, and at least as long as the registry asks for.
-pub(super) fn pause(failures: u32, after: Option<Duration>) -> Duration {
+pub(crate) fn pause(failures: u32, after: Option<Duration>) -> Duration {
     backoff(failures).max(after.unwrap_or_default().min(RETRY_AFTER_MAX))
 }
 

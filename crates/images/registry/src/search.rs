@@ -3,16 +3,17 @@
 //! Owns: which registry a term means, and the request. Does not know: filters.
 //! Invariant: a login goes to the registry that the term names, and to no other.
 
+use futures::future::BoxFuture;
 use interfaces::runtime::{RegistryAuth, RuntimeError};
 use interfaces::runtime_errors::{failed, invalid, refused};
 use serde::{Deserialize, Serialize};
 
-use super::DOCUMENT_BYTES_MAX;
-use super::login::{ClientAuth, Registry, log_in, open};
-use super::lookup::{api_host, login_failed};
-use super::reach::{read, ways};
-use super::redirect;
-use crate::ContainerRuntime;
+use crate::DOCUMENT_BYTES_MAX;
+use crate::RegistryClient;
+use crate::auth::{ClientAuth, Registry, log_in, open};
+use crate::lookup::{api_host, login_failed};
+use crate::redirect;
+use crate::transport::{read, ways};
 
 /// One repository that was found, with the names of docker's API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,15 +30,15 @@ struct Page {
     results: Vec<SearchResult>,
 }
 
-impl ContainerRuntime {
+impl RegistryClient {
     /// Searches Docker Hub, or with `HOST/WORD` another registry.
-    pub async fn search_images(
-        &self,
-        term: &str,
+    pub fn search_images<'a>(
+        &'a self,
+        term: &'a str,
         limit: usize,
         auth: Option<RegistryAuth>,
-    ) -> Result<Vec<SearchResult>, RuntimeError> {
-        search(term, limit, auth, self.inner.ways().insecure).await
+    ) -> BoxFuture<'a, Result<Vec<SearchResult>, RuntimeError>> {
+        Box::pin(async move { search(term, limit, auth, &self.insecure).await })
     }
 }
 
@@ -103,7 +104,7 @@ const STEP: &str = "search the registry";
 
 #[cfg(test)]
 mod tests {
-    use super::super::login::tests::{http, serve};
+    use super::super::auth::tests::{http, serve};
     use super::*;
 
     #[test]

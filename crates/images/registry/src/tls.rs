@@ -21,7 +21,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, Signatur
 
 /// Certificate authorities that count for one server, and this node's own certificate.
 #[derive(Debug, Default)]
-pub(crate) struct Trust {
+pub struct Trust {
     authorities: Vec<CertificateDer<'static>>,
     /// Certificate chain and key that this node shows when a server asks who it is.
     own: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
@@ -71,10 +71,7 @@ impl Trust {
     }
 
     /// The authorities of a file, else the system's, and what this node shows.
-    pub(crate) fn with_files(
-        authority: Option<&Path>,
-        shown: Option<(&Path, &Path)>,
-    ) -> io::Result<Self> {
+    pub fn with_files(authority: Option<&Path>, shown: Option<(&Path, &Path)>) -> io::Result<Self> {
         let mut trust = Self::default();
         match authority {
             Some(path) => trust.authorities = certificates(path)?,
@@ -90,7 +87,7 @@ impl Trust {
     }
 
     /// For connections to servers whose certificate one of the authorities vouches for.
-    pub(crate) fn checked(self) -> Result<ClientConfig, Error> {
+    pub fn checked(self) -> Result<ClientConfig, Error> {
         let mut roots = RootCertStore::empty();
         // As everywhere, what is no certificate after all is passed over.
         roots.add_parsable_certificates(self.authorities.iter().cloned());
@@ -99,7 +96,7 @@ impl Trust {
     }
 
     /// For connections to any server.
-    pub(crate) fn unchecked(self) -> Result<ClientConfig, Error> {
+    pub fn unchecked(self) -> Result<ClientConfig, Error> {
         self.config(|provider| Arc::new(NoVerifier { provider }))
     }
 
@@ -285,5 +282,5 @@ impl ServerCertVerifier for NoVerifier {
 }
 
 #[cfg(test)]
-#[path = "trust_tests.rs"]
-pub(crate) mod tests;
+#[path = "tls_tests.rs"]
+mod tests;

@@ -9,28 +9,11 @@ use super::*;
 
 /// As `openssl req -x509` makes it: an authority, and a server's at once; for 127.0.0.1 and
 /// `registry.test`, up to 2120.
-pub(crate) const CERTIFICATE: &str = "\
------BEGIN CERTIFICATE-----
-MIIBYTCCAQegAwIBAgIBATAKBggqhkjOPQQDAjAPMQ0wCwYDVQQDDARjb3JwMCAX
-DTIwMDEwMTAwMDAwMFoYDzIxMjAwMTAxMDAwMDAwWjAPMQ0wCwYDVQQDDARjb3Jw
-MFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEYZtsX4O3cyz0ma4ZY7c10SfIeR7v
-GJj2RRF0cvp+9RbY7DyEPzl6A2y46T0RsSkmW0UO6oOIA1ExEsAALgv196NSMFAw
-DwYDVR0TAQH/BAUwAwEB/zAeBgNVHREEFzAVhwR/AAABgg1yZWdpc3RyeS50ZXN0
-MB0GA1UdDgQWBBQcui72UkbaHBoxcqDFwi2owWSbCjAKBggqhkjOPQQDAgNIADBF
-AiEAnhwmspsFZRBh0Lxzle1Zgviu/i/7Rhq5KK1REovcsfwCIFfnsWcJ6+35hnTR
-ReGWXIjJnmfhiqRnXM2ZNDozQCGI
------END CERTIFICATE-----
-";
-const KEY: &str = "\
------BEGIN PRIVATE KEY-----
-MIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEHBG0wawIBAQQgPEru67EbfDW3Cyzm
-vbCS106tMOBIbrffDmrkFQVnZ9mhRANCAARhm2xfg7dzLPSZrhljtzXRJ8h5Hu8Y
-mPZFEXRy+n71FtjsPIQ/OXoDbLjpPRGxKSZbRQ7qg4gDUTESwAAuC/X3
------END PRIVATE KEY-----
-";
+const CERTIFICATE: &str = include_str!("../tests/data/server.crt");
+const KEY: &str = include_str!("../tests/data/server.key");
 
 /// Of a server with that certificate.
-pub(crate) fn server_config() -> Arc<ServerConfig> {
+fn server_config() -> Arc<ServerConfig> {
     let chain = vec![CertificateDer::from_pem_slice(CERTIFICATE.as_bytes()).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(KEY.as_bytes()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());

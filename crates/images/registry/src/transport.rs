@@ -15,12 +15,12 @@ use ipnet::IpNet;
 use reqwest::redirect::Policy;
 use reqwest::{Client, NoProxy, Proxy, RequestBuilder, Response, StatusCode, Url};
 
-use super::login::ClientAuth;
-use super::redirect::{self, Follow, SendError};
-use super::trust::Trust;
+use crate::auth::ClientAuth;
+use crate::redirect::{self, Follow, SendError};
+use crate::tls::Trust;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Way {
+pub(crate) enum Way {
     /// TLS, with a certificate that somebody vouches for.
     Checked,
     /// TLS, with any certificate.
@@ -31,7 +31,7 @@ pub(super) enum Way {
 /// The ways to a registry in docker's order: one named as insecure may have TLS with a certificate
 /// that nobody knows (dockerd's manual, "Insecure registries"). On this machine it is the other way
 /// round: it was always spoken to without TLS here.
-pub(super) async fn ways(host: &str, insecure: &[String]) -> Vec<Way> {
+pub(crate) async fn ways(host: &str, insecure: &[String]) -> Vec<Way> {
     if is_loopback(host) {
         return vec![Way::Plain, Way::Unchecked];
     }
@@ -66,26 +66,26 @@ fn without_port(host: &str) -> &str {
 }
 
 /// `localhost`, 127.0.0.0/8 and ::1, with or without a port.
-pub(super) fn is_loopback(host: &str) -> bool {
+pub(crate) fn is_loopback(host: &str) -> bool {
     let name = without_port(host);
     name == "localhost" || name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
 /// One registry, by one way.
 #[derive(Debug)]
-pub(super) struct Line {
+pub(crate) struct Line {
     /// `index.docker.io`, `host:port`.
-    pub(super) host: String,
-    pub(super) way: Way,
+    pub(crate) host: String,
+    pub(crate) way: Way,
     root: Url,
     /// Follows no redirects; `redirect::send` does that.
-    pub(super) client: Client,
+    pub(crate) client: Client,
     /// The same for uploads, because the read timeout also runs while a request is being sent.
-    pub(super) patient: Client,
+    pub(crate) patient: Client,
 }
 
 impl Line {
-    pub(super) fn new(host: &str, way: Way) -> Result<Self, RuntimeError> {
+    pub(crate) fn new(host: &str, way: Way) -> Result<Self, RuntimeError> {
         Self::with_certificates(host, way, &Path::new(CERTIFICATES).join(host))
     }
 
@@ -127,24 +127,24 @@ impl Line {
         })
     }
 
-    pub(super) fn url(&self, path: &str) -> Url {
+    pub(crate) fn url(&self, path: &str) -> Url {
         let mut url = self.root.clone();
         url.set_path(path);
         url
     }
 
     /// Returns `true` if the URL has the registry's scheme, host and port.
-    pub(super) fn is_own(&self, url: &Url) -> bool {
+    pub(crate) fn is_own(&self, url: &Url) -> bool {
         url.origin() == self.root.origin()
     }
 
     /// The redirects to follow for a response that no digest protects.
-    pub(super) fn follow(&self) -> Follow {
+    pub(crate) fn follow(&self) -> Follow {
         if self.way == Way::Checked { Follow::KeepTls } else { Follow::Anywhere }
     }
 
     /// Sends a GET that carries `auth` only as long as it stays on this registry.
-    pub(super) async fn get(&self, url: Url, auth: &ClientAuth) -> Result<Response, SendError> {
+    pub(crate) async fn get(&self, url: Url, auth: &ClientAuth) -> Result<Response, SendError> {
         redirect::send(url, self.follow(), |hop| {
             self.sign(auth, &hop, self.client.get(hop.clone()))
         })
@@ -152,7 +152,7 @@ impl Line {
     }
 
     /// Adds `auth` to a request for `url`, if that is a URL of this registry.
-    pub(super) fn sign(
+    pub(crate) fn sign(
         &self,
         auth: &ClientAuth,
         url: &Url,
@@ -163,7 +163,7 @@ impl Line {
 }
 
 /// The body of an answer, and at most a little more than `bytes_max` of it.
-pub(super) async fn read(mut answer: Response, bytes_max: usize) -> reqwest::Result<Vec<u8>> {
+pub(crate) async fn read(mut answer: Response, bytes_max: usize) -> reqwest::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     while let Some(chunk) = answer.chunk().await? {
         bytes.extend_from_slice(&chunk);
@@ -176,7 +176,7 @@ pub(super) async fn read(mut answer: Response, bytes_max: usize) -> reqwest::Res
 
 /// `true` if the answer is not from a server that speaks this way: servers with TLS answer like
 /// this to a request without it.
-pub(super) fn is_wrong_way(way: Way, answer: &Response) -> bool {
+pub(crate) fn is_wrong_way(way: Way, answer: &Response) -> bool {
     way == Way::Plain && answer.status() == StatusCode::BAD_REQUEST
 }
 
@@ -214,7 +214,7 @@ const CERTIFICATES: &str = "/etc/docker/certs.d";
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 
 /// Without a byte.
-pub(super) const STALL_LIMIT: Duration = Duration::from_secs(60);
+pub(crate) const STALL_LIMIT: Duration = Duration::from_secs(60);
 
 /// For one blob, however steadily it goes.
 const UPLOAD_LIMIT: Duration = Duration::from_secs(24 * 3_600);
@@ -261,7 +261,7 @@ mod tests {
 
     #[tokio::test]
     async fn this_machine_is_asked_without_a_proxy() {
-        use super::super::login::tests::{http, serve};
+        use super::super::auth::tests::{http, serve};
         let (address, server) = serve(vec![http("200 OK", "", "{}")]);
         // Nobody listens there.
         let set = |name: &str| (name == "HTTP_PROXY").then(|| "http://127.0.0.1:1".to_owned());

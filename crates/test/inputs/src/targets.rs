@@ -46,8 +46,8 @@ pub const TARGETS: [Target; 34] = [
     Target { name: "seccomp_profile", run: runtime::fuzzing::seccomp_profile },
     Target { name: "template", run: template },
     Target { name: "image_archive", run: image_archive },
-    Target { name: "image_documents", run: runtime::fuzzing::image_documents },
-    Target { name: "image_changes", run: runtime::fuzzing::image_changes },
+    Target { name: "image_documents", run: images::fuzzing::image_documents },
+    Target { name: "image_changes", run: images::fuzzing::image_changes },
     Target { name: "image_name", run: image_name },
     Target { name: "constraint", run: constraint },
     Target { name: "schedule", run: schedule },
@@ -257,11 +257,11 @@ fn layer(bytes: &[u8]) {
         path
     };
     let (first, second, beside) = (part("first"), part("second"), part("beside"));
-    runtime::fuzzing::layer(bytes, &first, &[]);
+    images::fuzzing::layer(bytes, &first, &[]);
     let count = |path: &Path| std::fs::read_dir(path).expect("it is there").count();
     let before = count(&first);
     // On top of itself, as its own names are what it can say something about.
-    runtime::fuzzing::layer(bytes, &second, std::slice::from_ref(&first));
+    images::fuzzing::layer(bytes, &second, std::slice::from_ref(&first));
     assert_eq!(count(&first), before, "a layer changed the one below");
     assert_eq!((count(folder.path()), count(&beside)), (3, 0), "a layer left its folder");
 }
@@ -274,7 +274,7 @@ fn copied_in(bytes: &[u8]) {
         std::fs::create_dir(path).expect("a new folder");
     }
     std::os::unix::fs::symlink(&outside, inside.join("a")).expect("a new link");
-    runtime::fuzzing::copied_in(bytes, &inside);
+    images::fuzzing::copied_in(bytes, &inside);
     let count = |path: &Path| std::fs::read_dir(path).expect("it is there").count();
     assert_eq!((count(folder.path()), count(&outside)), (2, 0), "an archive left the container");
 }
@@ -290,12 +290,12 @@ fn template(bytes: &[u8]) {
 
 fn image_archive(bytes: &[u8]) {
     let folder = tempfile::tempdir().expect("a temporary folder");
-    runtime::fuzzing::image_archive(bytes, folder.path());
+    images::fuzzing::image_archive(bytes, folder.path());
 }
 
 fn image_name(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
-    runtime::fuzzing::image_wanted(text);
+    images::fuzzing::image_wanted(text);
     let Ok(name) = ImageName::parse(text) else { return };
     let again = ImageName::parse(&name.to_string());
     assert_eq!(again.ok().as_ref(), Some(&name), "{text}");

@@ -193,6 +193,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 const TEST_LINES_MAX: usize = 140;
 /// The only crates that may call into the kernel or C directly.
 const UNSAFE_ALLOWED: &[&str] = &[
+    "crates/containers/logs/src/driver",
     "crates/containers/runtime",
     "crates/containers/shim",
     "crates/storage/local_volumes/src/tracker",

@@ -5,6 +5,8 @@
 //! Invariant: a message counts as arrived when the other end has it, not when it was written: a
 //! write only fills the kernel's buffer (send(2)).
 
+#![allow(unsafe_code)]
+
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
 use std::os::fd::AsRawFd;
@@ -296,5 +298,5 @@ const SEND_LIMIT: Duration = Duration::from_secs(30);
 const READ_LIMIT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]
-#[path = "end_tests.rs"]
+#[path = "connection_tests.rs"]
 mod tests;

@@ -2,11 +2,27 @@
 
 use std::net::{TcpListener, TcpStream as Peer};
 
-use rustls::{ServerConnection, StreamOwned};
+use registry::tls::Trust;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
 use super::*;
-use crate::image::trust::Trust;
-use crate::image::trust::tests::{CERTIFICATE, server_config};
+
+const CERTIFICATE: &str = include_str!("../../../../images/registry/tests/data/server.crt");
+const KEY: &str = include_str!("../../../../images/registry/tests/data/server.key");
+
+fn server_config() -> Arc<ServerConfig> {
+    let chain = vec![CertificateDer::from_pem_slice(CERTIFICATE.as_bytes()).unwrap()];
+    let key = PrivateKeyDer::from_pem_slice(KEY.as_bytes()).unwrap();
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(chain, key);
+    Arc::new(config.unwrap())
+}
 
 /// Connected, with the receiver's side.
 async fn connected(witness: Witness) -> (End, Peer) {

@@ -5,6 +5,8 @@
 //! Does not know: sockets. Invariant: text of a container stays text: it ends no message and adds
 //! no field.
 
+#![allow(unsafe_code)]
+
 use std::collections::BTreeMap;
 
 use base::Timestamp;
@@ -14,7 +16,7 @@ use serde_json::{Map, Value, json};
 use shim::logfile::LINE_BYTES_MAX;
 use types::{LogAddress, LogDriver, container_id_of};
 
-use crate::record::ContainerRecord;
+use crate::ContainerMetadata;
 
 /// Everything about one container that stands in its messages.
 pub(super) struct Form {
@@ -88,7 +90,7 @@ enum SyslogForm {
 impl Form {
     pub(super) fn new(
         driver: &LogDriver,
-        of: &ContainerRecord,
+        of: &ContainerMetadata,
         env: &[String],
         to: &LogAddress,
     ) -> Self {
@@ -117,7 +119,7 @@ impl Form {
         let chosen = |kind: &str, all: &BTreeMap<String, String>| {
             choose(all, option(kind), option(&format!("{kind}-regex")))
         };
-        let extra = [chosen("labels", &of.shown.labels), chosen("env", &variables)].concat();
+        let extra = [chosen("labels", &of.labels), chosen("env", &variables)].concat();
         let mut form = Self {
             kind,
             is_stream: matches!(to, LogAddress::Tcp(_) | LogAddress::Stream(_)),
@@ -126,9 +128,9 @@ impl Form {
             tag: String::new(),
             id,
             name: of.name.clone(),
-            image: of.shown.image.clone(),
+            image: of.image.clone(),
             image_id: of.image_id.clone(),
-            command: of.shown.command.join(" "),
+            command: of.command.join(" "),
             created: of.created_at_ms as f64 / 1_000.0,
             extra,
             count: 0,
@@ -484,5 +486,5 @@ const GELF_PIECES_MAX: usize = 128;
 const JOINED_BYTES_MAX: usize = 256 * 1024;
 
 #[cfg(test)]
-#[path = "line_tests.rs"]
+#[path = "format_tests.rs"]
 mod tests;

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::facts::DisplayFacts;
 
 /// Returns a log driver's formatter for the lines of a container that has some labels and
 /// variables.
@@ -11,18 +10,14 @@ fn form(name: &str, options: &[(&str, &str)], to: &LogAddress) -> Form {
     let options = options.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
     let driver = LogDriver { name: name.into(), options: options.collect() };
     let labels = ["app.name", "app.part", "other"].map(|key| (key.to_owned(), "x".to_owned()));
-    let record = ContainerRecord {
-        owner: crate::record::Owner::Task,
+    let container = ContainerMetadata {
         id: "one".into(),
         name: "web.1".into(),
-        shown: DisplayFacts { labels: labels.into(), ..DisplayFacts::default() },
-        ..serde_json::from_str(EMPTY_RECORD).unwrap()
+        labels: labels.into(),
+        ..ContainerMetadata::default()
     };
-    Form::new(&driver, &record, &["HOME=/x".into(), "PATH=/y".into()], to)
+    Form::new(&driver, &container, &["HOME=/x".into(), "PATH=/y".into()], to)
 }
-
-const EMPTY_RECORD: &str = r#"{"format":1,"id":"","name":"","image_id":"","layers":[],
-    "stop_signal":15,"cgroup":"","boot_id":"","created_at_ms":0}"#;
 
 fn tcp() -> LogAddress {
     LogAddress::Tcp("a:1".into())
@@ -56,7 +51,7 @@ fn old_stamps_are_the_nodes_own_time() {
     }
     // The zone is read once in a process.
     let own = std::process::Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "log_driver::line::tests::old_stamps_are_the_nodes_own_time"])
+        .args(["--exact", "driver::format::tests::old_stamps_are_the_nodes_own_time"])
         .env("TZ", "XYZ5")
         .output()
         .unwrap();

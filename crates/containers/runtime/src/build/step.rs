@@ -10,6 +10,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
+use images::init::{Lower, PathKind};
 use interfaces::runtime::{ContainerConfig, MountedDataFile, RuntimeError};
 use interfaces::runtime_errors::{blocking, io_failed, refused};
 use shim::files;
@@ -20,11 +22,9 @@ use types::VolumeOptions;
 use super::{Scratch, Snapshot};
 use crate::container::{Container, Phase};
 use crate::create::{build, make_dir, make_layer, with_hostname};
-use crate::image::init::{Lower, PathKind};
 use crate::record::ContainerRecord;
 use crate::spec::{MountPlan, Sources, inside, resolve_program};
 use crate::standalone::INIT_LAYER;
-use crate::sweep::keep_layers;
 use crate::{Attach, ContainerRuntime, Inner, Limits, StreamEvent, hostfiles, operate, streams};
 
 #[derive(Debug, Default)]
@@ -56,41 +56,44 @@ pub enum StepEnd {
 impl ContainerRuntime {
     /// Runs a step, and sends its output with `true` for standard error. It is killed when the
     /// receiver is dropped; `held` lives until its processes are gone.
-    pub async fn run_step(
+    pub fn run_step(
         &self,
         config: StepConfig,
         output: mpsc::Sender<(bool, Bytes)>,
         held: Box<dyn Send>,
-    ) -> Result<StepEnd, RuntimeError> {
-        let inner = Arc::clone(&self.inner);
-        let whole = tokio::spawn(async move {
-            let (_held, config) = (held, Arc::new(config));
-            let id = &config.container.id;
-            let _dirs = [inner.container_dir(id), inner.container_run_dir(id)].map(Scratch);
-            let (this, own) = (Arc::clone(&inner), Arc::clone(&config));
-            let container = Arc::new(blocking(STEP, move || prepare(&this, &own)).await?);
-            let followed = follow(&inner, &container, &output).await;
-            if container.phase().is_alive() {
-                operate::kill(&container).await?;
-            }
-            let kept = keep_layers(&inner).await;
-            blocking(STEP, move || {
-                let _kept = kept;
-                container.wait_for_shim(operate::SHIM_END_LIMIT)?;
-                container.kill_group()?;
-                match followed.map(|()| container.phase())? {
-                    Phase::Exited(exit) if exit.code == 0 => inner
-                        .stack_upper(&container.dir, &config.base, &config.base)
-                        .map(StepEnd::Done),
-                    Phase::Exited(exit) => {
-                        Ok(StepEnd::Failed { code: exit.code, is_out_of_memory: exit.oom })
-                    }
-                    _ => Err(refused(STEP, "its shim has vanished")),
+    ) -> BoxFuture<'_, Result<StepEnd, RuntimeError>> {
+        Box::pin(async move {
+            let inner = Arc::clone(&self.inner);
+            let whole = tokio::spawn(async move {
+                let (_held, config) = (held, Arc::new(config));
+                let id = &config.container.id;
+                let _dirs = [inner.container_dir(id), inner.container_run_dir(id)].map(Scratch);
+                let (this, own) = (Arc::clone(&inner), Arc::clone(&config));
+                let container = Arc::new(blocking(STEP, move || prepare(&this, &own)).await?);
+                let followed = follow(&inner, &container, &output).await;
+                if container.phase().is_alive() {
+                    operate::kill(&container).await?;
                 }
-            })
-            .await
-        });
-        whole.await.map_err(|_| refused(STEP, "its task has ended"))?
+                let kept = inner.images.keep_layers().await;
+                blocking(STEP, move || {
+                    let _kept = kept;
+                    container.wait_for_shim(operate::SHIM_END_LIMIT)?;
+                    container.kill_group()?;
+                    match followed.map(|()| container.phase())? {
+                        Phase::Exited(exit) if exit.code == 0 => inner
+                            .images
+                            .stack_upper(&container.dir, &config.base, &config.base)
+                            .map(StepEnd::Done),
+                        Phase::Exited(exit) => {
+                            Ok(StepEnd::Failed { code: exit.code, is_out_of_memory: exit.oom })
+                        }
+                        _ => Err(refused(STEP, "its shim has vanished")),
+                    }
+                })
+                .await
+            });
+            whole.await.map_err(|_| refused(STEP, "its task has ended"))?
+        })
     }
 }
 
@@ -139,13 +142,13 @@ fn prepare(inner: &Arc<Inner>, step: &StepConfig) -> Result<Container, RuntimeEr
     let program = resolve_program(&config, &<_>::default())?;
     let mounts = MountPlan::new(&config, &dir, &[], &StepSources { inner, step })?;
     let (names, init) = (step.base.names(), dir.join(INIT_LAYER));
-    let layers = [inner.store.layer_links(&names)?, vec![init.display().to_string()]].concat();
+    let layers = [inner.images.layer_links(&names)?, vec![init.display().to_string()]].concat();
     let (mut launch, mut spec) = build(inner, &config, layers, &program, &record, mounts)?;
     launch.more.volatile = true;
     launch.more.shims_group = Some(inner.options.instance_group().join(shim::SHIMS_GROUP));
     let devices = std::mem::take(&mut spec.linux.resources.devices);
     spec.linux.resources = Resources { devices, ..step.limits.resources(inner.features())? };
-    Lower::make_mount_points(&inner.store, &names, &init, &mount_points(step, &spec))
+    Lower::make_mount_points(&inner.images, &names, &init, &mount_points(step, &spec))
         .map_err(&failed)?;
     for (name, bytes) in
         [(files::SPEC, serde_json::to_vec(&spec)), (files::LAUNCH, serde_json::to_vec(&launch))]
@@ -201,7 +204,7 @@ impl Sources for StepSources<'_> {
     fn image(&self, key: &str) -> Result<Vec<String>, RuntimeError> {
         let source =
             self.step.sources.get(key).ok_or_else(|| refused(STEP, "a mount has no source"))?;
-        self.inner.store.layer_links(&source.snapshot.names())
+        self.inner.images.layer_links(&source.snapshot.names())
     }
 
     fn api(&self) -> PathBuf {

@@ -1,42 +1,45 @@
 //! Runs one command in an unlisted container of an image, and keeps nothing of it.
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use interfaces::runtime::{ContainerConfig, RuntimeError};
 use local_volumes::random_name;
+use registry::ImageConfig;
 use tokio::sync::mpsc;
 
 use super::{StepConfig, StepEnd};
 use crate::create::with_hostname;
-use crate::image::ImageConfig;
 use crate::spec::resolve_program;
 use crate::{ContainerRuntime, Limits};
 
 impl ContainerRuntime {
     /// Returns the exit code. The image's user, variables and working directory apply, but not its
     /// volumes. The container is killed when the receiver of `output` is dropped.
-    pub async fn run_throwaway(
+    pub fn run_throwaway(
         &self,
         config: ContainerConfig,
         limits: Limits,
         output: mpsc::Sender<(bool, Bytes)>,
-    ) -> Result<i32, RuntimeError> {
-        let id = format!("check-{:.24}", random_name());
-        let mut container = with_hostname(&ContainerConfig { id, ..config })?;
-        let base = self.pin_image(&container.spec.image).await?;
-        let image = self.inner.image(&container.spec.image)?;
-        let program =
-            resolve_program(&container, &ImageConfig::parse(image.config_json.as_bytes())?)?;
-        container.spec.env = program.env;
-        container.spec.user = program.user;
-        container.spec.workdir = program.workdir.display().to_string();
-        let step = StepConfig { container, base, limits, ..StepConfig::default() };
-        match self.run_step(step, output, Box::new(())).await? {
-            StepEnd::Done(layers) => {
-                drop(layers);
-                crate::sweep::sweep_later(&self.inner);
-                Ok(0)
+    ) -> BoxFuture<'_, Result<i32, RuntimeError>> {
+        Box::pin(async move {
+            let id = format!("check-{:.24}", random_name());
+            let mut container = with_hostname(&ContainerConfig { id, ..config })?;
+            let base = self.inner.images.pin_image(&container.spec.image).await?;
+            let image = self.inner.images.get(&container.spec.image)?;
+            let program =
+                resolve_program(&container, &ImageConfig::parse(image.config_json.as_bytes())?)?;
+            container.spec.env = program.env;
+            container.spec.user = program.user;
+            container.spec.workdir = program.workdir.display().to_string();
+            let step = StepConfig { container, base, limits, ..StepConfig::default() };
+            match self.run_step(step, output, Box::new(())).await? {
+                StepEnd::Done(layers) => {
+                    drop(layers);
+                    self.inner.images.sweep_later();
+                    Ok(0)
+                }
+                StepEnd::Failed { code, .. } => Ok(code),
             }
-            StepEnd::Failed { code, .. } => Ok(code),
-        }
+        })
     }
 }

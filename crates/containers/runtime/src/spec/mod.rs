@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 
 use interfaces::runtime::{ContainerConfig, RuntimeError};
 use interfaces::runtime_errors::invalid;
+use registry::{ExecutionConfig, ImageConfig};
 use shim::launch::{HealthPlan, ImageUse, SharedSource, VolumeUse};
 use shim::oci::{Config, Process, Root};
 
@@ -24,7 +25,6 @@ pub(crate) use self::dockers::VIEW;
 pub use self::limits::Limits;
 pub(crate) use self::mounts::{MountPlan, Sources, all as all_mounts, inside};
 use crate::capability;
-use crate::image::{ExecutionConfig, ImageConfig};
 
 /// Program that the container will run and its settings, with the image's defaults filled in.
 #[derive(Clone, Debug, PartialEq, Eq)]

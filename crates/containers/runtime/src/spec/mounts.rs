@@ -253,7 +253,7 @@ pub(crate) fn all(config: &ContainerConfig, dir: &Path, wanted: &MountPlan) -> V
         // As docker's, they are as read-only as the rest.
         options: words(if spec.read_only { "bind,rprivate,ro" } else { "bind,rprivate" }),
     };
-    all.extend(hostfiles::NAMES.map(file));
+    all.extend(images::init::HOST_FILES.map(file));
     all.extend(files(config, dir));
     all.retain(|mount| !wanted.mounts.iter().any(|own| own.destination == mount.destination));
     let mut own = wanted.mounts.clone();

@@ -116,7 +116,7 @@ fn remove_if_there(path: &Path) -> io::Result<()> {
 
 /// Links the files, which are only ever written in place: both containers see every change.
 fn share_host_files(from: &Path, dir: &Path) -> io::Result<()> {
-    hostfiles::NAMES.iter().try_for_each(|name| {
+    images::init::HOST_FILES.iter().try_for_each(|name| {
         remove_if_there(&dir.join(name))?;
         fs::hard_link(from.join(name), dir.join(name))
     })

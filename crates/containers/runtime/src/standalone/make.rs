@@ -10,8 +10,11 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use images::StoredImage;
+use images::init::{Lower, PathKind};
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{failed, invalid, io_failed, refused};
+use registry::ImageConfig;
 use shim::files;
 use shim::launch::{Launch, More};
 use shim::oci::{Config, Process, Root};
@@ -20,8 +23,6 @@ use types::{MountKind, container_id_of};
 use super::{HeldSources, INIT_LAYER, StandaloneConfig, program};
 use crate::Inner;
 use crate::create::{check_id, make_layer, new_record};
-use crate::image::init::{Lower, PathKind};
-use crate::image::{ImageConfig, StoredImage};
 use crate::record::{ContainerRecord, Owner, RECORD, SETTINGS, STANDALONE_FORMAT, Standalone};
 use crate::spec::{MountPlan, all_mounts, inside};
 
@@ -36,16 +37,16 @@ pub(super) fn make(
     if inner.container(id).is_some() {
         return Err(refused(STEP, format!("{id} exists already")));
     }
-    let image = inner.image(&config.container.spec.image)?;
+    let image = inner.images.get(&config.container.spec.image)?;
     let draft = Draft::new(inner, config, &image)?;
-    let (staging, dir) = (inner.store.ingest_path()?, inner.container_dir(id));
+    let (staging, dir) = (inner.images.ingest_path()?, inner.container_dir(id));
     let made = make_layer(&staging, &config.container, &draft.record)
         .and_then(|()| draft.prepare_files(inner, &image, &staging))
         .and_then(|()| draft.write(&staging, settings).map_err(io_failed(STEP, &staging)))
         .and_then(|()| fs::rename(&staging, &dir).map_err(io_failed(STEP, &dir)));
-    made.inspect_err(|_| inner.store.discard(&staging))?;
+    made.inspect_err(|_| inner.images.discard(&staging))?;
     if config.durable {
-        inner.sync_containers().inspect_err(|_| inner.store.discard(&dir))?;
+        inner.sync_containers().inspect_err(|_| inner.images.discard(&dir))?;
     }
     inner.add(draft.record);
     Ok(())
@@ -91,12 +92,12 @@ impl Draft {
             },
             ..Config::default()
         };
-        let mut layers = inner.store.layer_links(&image.layers)?;
+        let mut layers = inner.images.layer_links(&image.layers)?;
         layers.push(dir.join(INIT_LAYER).display().to_string());
         let MountPlan { volumes, images, shared, .. } = wanted;
         let launch = Launch {
             format: files::FORMAT,
-            layers_dir: inner.store.layers_dir(),
+            layers_dir: inner.images.layers_dir(),
             layers,
             user: program.user,
             more: More { volumes, images, shared, volatile: !config.durable, ..More::default() },
@@ -113,7 +114,7 @@ impl Draft {
         staging: &Path,
     ) -> Result<(), RuntimeError> {
         let (init, step) = (staging.join(INIT_LAYER), io_failed(STEP, staging));
-        let lower = Lower::make_init(&inner.store, &image.layers, &init).map_err(&step)?;
+        let lower = Lower::make_init(&inner.images, &image.layers, &init).map_err(&step)?;
         let workdir = &self.spec.process.cwd;
         if lower.kind(workdir).map_err(&step)? == PathKind::Other {
             let problem = format!("Cannot mkdir: {} is not a directory", workdir.display());
@@ -160,7 +161,7 @@ fn own_fields(
     let spec = &config.container.spec;
     let mut images = BTreeMap::from([(image.id.clone(), image.layers.clone())]);
     for mount in spec.mounts.iter().filter(|mount| mount.kind == MountKind::Image) {
-        images.insert(mount.source.clone(), inner.image(&mount.source)?.layers);
+        images.insert(mount.source.clone(), inner.images.get(&mount.source)?.layers);
     }
     let defaults = ImageConfig::parse(image.config_json.as_bytes())?.config;
     Ok(Standalone {

@@ -3,6 +3,7 @@
 use std::sync::{MutexGuard, PoisonError};
 
 use base::Millis;
+use futures::future::BoxFuture;
 use interfaces::volumes::VolumeLease;
 use shim::proto::Request;
 
@@ -65,10 +66,16 @@ impl Container {
 
 impl ContainerRuntime {
     /// Sets the deadlines of a container, by `CLOCK_BOOTTIME`, or lifts them.
-    pub async fn lease_container(&self, id: &str, lease: Option<VolumeLease>) {
-        let Ok(container) = self.container(id) else { return };
-        container.volume_lease().lease = lease;
-        container.send_volume_lease().await;
+    pub fn lease_container<'a>(
+        &'a self,
+        id: &'a str,
+        lease: Option<VolumeLease>,
+    ) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let Ok(container) = self.container(id) else { return };
+            container.volume_lease().lease = lease;
+            container.send_volume_lease().await;
+        })
     }
 
     /// `true` if every container that can write to the volume will be paused by `deadline`, even if
@@ -88,18 +95,20 @@ impl ContainerRuntime {
     }
 
     /// Pauses the volume's leased containers until another daemon renews their lease.
-    pub async fn hold_writers(&self, name: &str) {
-        for container in self.with_volume(name) {
-            let is_leased = {
-                let mut state = container.volume_lease();
-                state.is_held = true;
-                state.lease.is_some()
-            };
-            // Without a lease from this daemon, the request would lift the one that the shim has.
-            if is_leased {
-                container.send_volume_lease().await;
+    pub fn hold_writers<'a>(&'a self, name: &'a str) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            for container in self.with_volume(name) {
+                let is_leased = {
+                    let mut state = container.volume_lease();
+                    state.is_held = true;
+                    state.lease.is_some()
+                };
+                // Without a lease from this daemon, the request would lift the one that the shim has.
+                if is_leased {
+                    container.send_volume_lease().await;
+                }
             }
-        }
+        })
     }
 
     /// `true` if the shims of all running containers with the volume report them as paused.

@@ -107,7 +107,7 @@ async fn layers_are_shared_hidden_and_swept() {
     assert_eq!(layers(), 4, "the base layer is shared");
     let images = host.runtime.list_images().await.unwrap();
     let apart: u64 = images.iter().map(|image| image.size_bytes).sum();
-    assert_eq!(apart - host.runtime.images_size(), base_size(&base), "it counts once");
+    assert_eq!(apart - host.runtime.images().images_size(), base_size(&base), "it counts once");
     let config = with(shell("a", "ls /dir; ls /file"), |c| c.spec.image = "x/y:1".into());
     let (_, output) = host.run(&config).await;
     assert!(output.starts_with("three\ntwo\n"), "{output}");

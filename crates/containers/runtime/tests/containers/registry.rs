@@ -13,9 +13,7 @@ use futures::StreamExt;
 use interfaces::runtime::{
     ImageRecord, PullItem, RegistryAuth as Credentials, Runtime, RuntimeError,
 };
-use oci_client::client::{ClientConfig, ClientProtocol, Config, ImageLayer};
-use oci_client::secrets::RegistryAuth;
-use oci_client::{Client, Reference};
+use reqwest::{Method, Response, Url};
 
 use crate::support::{
     Host, append, base_layer, block_on, collect_images, config_json, digest, eventually, shell,
@@ -37,7 +35,9 @@ pub(crate) const TESTS: &[crate::Test] = &[
     ("what_no_registry_has_is_named", || with_registry(what_no_registry_has_is_named)),
 ];
 
+const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const INDEX: &str = "application/vnd.oci.image.index.v1+json";
+const OCTETS: &str = "application/octet-stream";
 const USER: &str = "someone";
 const PASSWORD: &str = "secret-word";
 /// bcrypt, with the fewest rounds.
@@ -48,20 +48,20 @@ struct Registry {
     process: Child,
     dir: tempfile::TempDir,
     port: u16,
-    /// Credentials that the registry demands.
-    auth: RegistryAuth,
+    /// The registry requires `USER` and `PASSWORD`.
+    is_private: bool,
 }
 
 /// Where the package is not installed, as in the guest, there is nothing to pull from.
 fn with_registry<F: Future<Output = ()>>(test: fn(Registry) -> F) {
-    serve(RegistryAuth::Anonymous, test);
+    serve(false, test);
 }
 
 fn with_private_registry<F: Future<Output = ()>>(test: fn(Registry) -> F) {
-    serve(RegistryAuth::Basic(USER.into(), PASSWORD.into()), test);
+    serve(true, test);
 }
 
-fn serve<F: Future<Output = ()>>(auth: RegistryAuth, test: fn(Registry) -> F) {
+fn serve<F: Future<Output = ()>>(is_private: bool, test: fn(Registry) -> F) {
     let program = Path::new("/usr/bin/docker-registry");
     if !program.exists() {
         testkit::skip("package docker-registry is not installed");
@@ -72,9 +72,9 @@ fn serve<F: Future<Output = ()>>(auth: RegistryAuth, test: fn(Registry) -> F) {
     let config = dir.path().join("config.yml");
     let passwords = dir.path().join("htpasswd");
     std::fs::write(&passwords, format!("{USER}:{PASSWORD_HASH}\n")).unwrap();
-    let login = match auth {
-        RegistryAuth::Anonymous => String::new(),
-        _ => format!("auth: {{ htpasswd: {{ realm: test, path: {} }} }}\n", passwords.display()),
+    let login = match is_private {
+        false => String::new(),
+        true => format!("auth: {{ htpasswd: {{ realm: test, path: {} }} }}\n", passwords.display()),
     };
     let text = format!(
         "version: 0.1\nlog: {{ level: error }}\n{login}\
@@ -90,7 +90,7 @@ fn serve<F: Future<Output = ()>>(auth: RegistryAuth, test: fn(Registry) -> F) {
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    let registry = Registry { process, dir, port, auth };
+    let registry = Registry { process, dir, port, is_private };
     let deadline = Instant::now() + Duration::from_secs(30);
     while TcpStream::connect(("127.0.0.1", port)).is_err() {
         assert!(Instant::now() < deadline, "the registry does not listen");
@@ -108,41 +108,76 @@ impl Drop for Registry {
 
 impl Registry {
     /// Pushes layers, compressed, and returns the manifest's digest.
+    ///
+    /// This uses plain HTTP requests, so that the pull tests do not depend on our own push.
     async fn push(&self, name: &str, layers: &[Vec<u8>]) -> String {
-        let (client, reference) = self.client(name);
+        let (repository, _) = name.split_once(':').unwrap();
         let mut config = config_json();
         let diff_ids: Vec<String> = layers.iter().map(|layer| digest(layer)).collect();
         config["rootfs"] = serde_json::json!({ "type": "layers", "diff_ids": diff_ids });
-        let layers: Vec<ImageLayer> =
-            layers.iter().map(|layer| ImageLayer::oci_v1_gzip(gzip(layer), None)).collect();
-        let config = Config::oci_v1(serde_json::to_vec(&config).unwrap(), None);
-        let auth = self.auth.clone();
-        client.push(&reference, &layers, config, &auth, None).await.unwrap();
-        client.fetch_manifest_digest(&reference, &auth).await.unwrap()
+        let mut descriptors = Vec::new();
+        for layer in layers {
+            let media_type = "application/vnd.oci.image.layer.v1.tar+gzip";
+            descriptors.push(self.push_blob(repository, media_type, gzip(layer)).await);
+        }
+        let media_type = "application/vnd.oci.image.config.v1+json";
+        let config = self.push_blob(repository, media_type, config.to_string().into()).await;
+        // `mediaType` is optional in an OCI manifest, and some clients leave it out.
+        let manifest = serde_json::json!({
+            "schemaVersion": 2, "config": config, "layers": descriptors,
+        });
+        self.push_manifest(name, MANIFEST, &manifest).await
     }
 
     /// Returns the index's digest.
     async fn push_index(&self, name: &str, manifests: &[serde_json::Value]) -> String {
-        let (client, reference) = self.client(name);
         let index = serde_json::json!({
             "schemaVersion": 2, "mediaType": INDEX, "manifests": manifests,
         });
-        let push = oci_client::RegistryOperation::Push;
-        client.auth(&reference, &self.auth, push).await.unwrap();
-        let body = serde_json::to_vec(&index).unwrap();
-        let digest = digest(&body);
-        client.push_manifest_raw(&reference, body, INDEX.parse().unwrap()).await.unwrap();
-        digest
+        self.push_manifest(name, INDEX, &index).await
     }
 
-    fn client(&self, name: &str) -> (Client, Reference) {
-        let registry = format!("127.0.0.1:{}", self.port);
-        let _ = rustls::crypto::ring::default_provider().install_default();
-        let client = Client::new(ClientConfig {
-            protocol: ClientProtocol::HttpsExcept(vec![registry.clone()]),
-            ..ClientConfig::default()
-        });
-        (client, format!("{registry}/{name}").parse().unwrap())
+    /// Returns the blob's descriptor.
+    async fn push_blob(
+        &self,
+        repository: &str,
+        media_type: &str,
+        bytes: Vec<u8>,
+    ) -> serde_json::Value {
+        let digest = digest(&bytes);
+        let size = bytes.len();
+        let uploads = self.url(&format!("{repository}/blobs/uploads/"));
+        let response = self.send(Method::POST, uploads.clone(), OCTETS, Vec::new()).await;
+        let mut upload = uploads.join(response.headers()["location"].to_str().unwrap()).unwrap();
+        upload.query_pairs_mut().append_pair("digest", &digest);
+        self.send(Method::PUT, upload, OCTETS, bytes).await;
+        serde_json::json!({ "mediaType": media_type, "digest": digest, "size": size })
+    }
+
+    /// Returns the digest that the registry computed.
+    async fn push_manifest(
+        &self,
+        name: &str,
+        media_type: &str,
+        document: &serde_json::Value,
+    ) -> String {
+        let (repository, tag) = name.split_once(':').unwrap();
+        let url = self.url(&format!("{repository}/manifests/{tag}"));
+        let response = self.send(Method::PUT, url, media_type, document.to_string().into()).await;
+        response.headers()["docker-content-digest"].to_str().unwrap().to_owned()
+    }
+
+    async fn send(&self, method: Method, url: Url, media_type: &str, body: Vec<u8>) -> Response {
+        let client = runtime::http_client(&url).unwrap();
+        let mut request = client.request(method, url).header("content-type", media_type).body(body);
+        if self.is_private {
+            request = request.basic_auth(USER, Some(PASSWORD));
+        }
+        timeout(request.send()).await.unwrap().error_for_status().unwrap()
+    }
+
+    fn url(&self, path: &str) -> Url {
+        format!("http://127.0.0.1:{}/v2/{path}", self.port).parse().unwrap()
     }
 
     fn name(&self, name: &str) -> String {
@@ -216,7 +251,9 @@ async fn images_are_pulled_and_run(registry: Registry) {
 /// The last word on each layer, sorted.
 async fn push(host: &Host, reference: &str) -> Vec<String> {
     let mut last = std::collections::BTreeMap::new();
-    for item in timeout(host.runtime.push_image(reference, None).unwrap().collect::<Vec<_>>()).await
+    for item in
+        timeout(host.runtime.images().push_image(reference, None).unwrap().collect::<Vec<_>>())
+            .await
     {
         if let runtime::PushItem::Progress(step) = item.unwrap() {
             last.insert(step.id, step.status);
@@ -263,7 +300,7 @@ async fn a_mirror_is_asked_first(registry: Registry) {
     let runtime = runtime::ContainerRuntime::open(options).await.unwrap();
     let images = collect_images(runtime.pull_image("mirrored:1", None)).await.unwrap();
     assert_eq!(images[0].references, ["docker.io/library/mirrored:1"]);
-    let found = timeout(runtime.look_up("mirrored:1", None)).await.unwrap();
+    let found = timeout(runtime.images().registry().look_up("mirrored:1", None)).await.unwrap();
     assert_eq!(images[0].digests, [format!("docker.io/library/mirrored@{}", found.digest)]);
 }
 
@@ -273,7 +310,6 @@ async fn an_index_chooses_for_this_machine(registry: Registry) {
     let other = registry.push("a/list:other", &[small_layer("wrong\n")]).await;
     let own = registry.push("a/list:own", &[small_layer("right\n")]).await;
     let arch = config_json()["architecture"].as_str().unwrap().to_owned();
-    let manifest = "application/vnd.oci.image.manifest.v1+json";
     let entry = |kind: &str, digest: &str, arch: &str| {
         serde_json::json!({
             "mediaType": kind,
@@ -282,7 +318,7 @@ async fn an_index_chooses_for_this_machine(registry: Registry) {
             "platform": { "os": "linux", "architecture": arch },
         })
     };
-    let entries = [entry(manifest, &other, "s390x"), entry(manifest, &own, &arch)];
+    let entries = [entry(MANIFEST, &other, "s390x"), entry(MANIFEST, &own, &arch)];
     let mut digest = registry.push_index("a/list:0", &entries).await;
     let expected = pull(&host, &registry.name("a/list:own")).await.unwrap().id;
     assert_eq!(pull(&host, &registry.name("a/list:0")).await.unwrap().id, expected);

@@ -137,7 +137,8 @@ async fn commits_are_saved_and_loaded() {
     assert_eq!(document["history"].as_array().unwrap().len(), 3);
     host.runtime.remove_image("small", true).await.unwrap();
     host.runtime.commit("a", named("two")).await.unwrap();
-    let saved = bytes(host.runtime.save_images(&["one".into(), "two".into()]).unwrap()).await;
+    let saved =
+        bytes(host.runtime.images().save_images(&["one".into(), "two".into()]).unwrap()).await;
     let other = Host::new().await;
     other.load(saved).await.unwrap();
     for (host, name) in [(&host, "one"), (&other, "one"), (&other, "two")] {
@@ -174,12 +175,24 @@ async fn exports_are_imported() {
     host.stop("a", 0).await;
     assert!(running == bytes(host.runtime.export("a").await.unwrap()).await);
     let cut = pieces(running[..running.len() / 2].to_vec());
-    assert!(host.runtime.import_image(cut, named("half")).await.is_err());
-    assert!(host.runtime.download(&serve("404 Not Found", Vec::new()).await).await.is_err());
+    assert!(host.runtime.images().import_image(cut, named("half")).await.is_err());
+    assert!(
+        host.runtime
+            .images()
+            .registry()
+            .download(&serve("404 Not Found", Vec::new()).await)
+            .await
+            .is_err()
+    );
     let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::none());
     packed.write_all(&running).unwrap();
-    let body = host.runtime.download(&serve("200 OK", packed.finish().unwrap()).await).await;
-    host.runtime.import_image(body.unwrap(), named("flat")).await.unwrap();
+    let body = host
+        .runtime
+        .images()
+        .registry()
+        .download(&serve("200 OK", packed.finish().unwrap()).await)
+        .await;
+    host.runtime.images().import_image(body.unwrap(), named("flat")).await.unwrap();
     let config = host.make("b", "cat /new; ls /data", |c| c.image_name = "flat".into()).await;
     assert_eq!(host.run_once(&config, 1).await, "own\n");
 }

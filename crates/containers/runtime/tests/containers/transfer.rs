@@ -52,26 +52,26 @@ async fn only_missing_layers_travel() {
     let (from, to) = (Host::new().await, Host::new().await);
     let id = load_app(&from, "my/app:1").await;
     let pinned = format!("my/app@{id}");
-    from.runtime.add_image_digest(&id, &pinned).await.unwrap();
-    let offer = from.runtime.offer_image("my/app:1").await.unwrap();
+    from.runtime.images().add_image_digest(&id, &pinned).await.unwrap();
+    let offer = from.runtime.images().offer_image("my/app:1").await.unwrap();
     assert!(offer.config_json.contains(&offer.layers[2].digest));
     let mut asked = Vec::new();
     let fetch = |at| {
         asked.push(at);
-        let layer = from.runtime.send_layer(&id, at);
+        let layer = from.runtime.images().send_layer(&id, at);
         async { Ok(layer.await.unwrap()) }
     };
-    let taken = to.runtime.take_image(offer.clone(), fetch).await.unwrap();
+    let taken = to.runtime.images().take_image(offer.clone(), fetch).await.unwrap();
     assert_eq!(asked, [1, 2]);
     assert_eq!(Some(taken), from.runtime.find_image(&id).await.unwrap());
-    assert_eq!(to.runtime.offer_image(&id).await.unwrap().layers[1..], offer.layers[1..]);
+    assert_eq!(to.runtime.images().offer_image(&id).await.unwrap().layers[1..], offer.layers[1..]);
     check_app(&to, &pinned).await;
 }
 
 async fn another_layer_than_offered_is_refused() {
     let (from, to) = (Host::new().await, Host::new().await);
     let id = load_app(&from, "my/app:1").await;
-    let offer = from.runtime.offer_image(&id).await.unwrap();
+    let offer = from.runtime.images().offer_image(&id).await.unwrap();
     let mut other_config = offer.clone();
     other_config.config_json.push(' ');
     // The offer agrees with what is sent, and only the configuration does not.
@@ -83,30 +83,30 @@ async fn another_layer_than_offered_is_refused() {
         (other_config, format!("{id} has content")),
         (other_layer, format!("cannot reproduce layer {wanted}")),
     ] {
-        let fetch = |_| async { Ok(from.runtime.send_layer(&id, 2).await.unwrap()) };
-        let error: RuntimeError = to.runtime.take_image(offer, fetch).await.unwrap_err();
+        let fetch = |_| async { Ok(from.runtime.images().send_layer(&id, 2).await.unwrap()) };
+        let error: RuntimeError = to.runtime.images().take_image(offer, fetch).await.unwrap_err();
         assert!(error.to_string().contains(&message), "{error}");
     }
     assert_eq!(to.runtime.find_image(&id).await.unwrap(), None);
-    assert_eq!(to.runtime.missing_layers(&offer).unwrap(), [1, 2]);
+    assert_eq!(to.runtime.images().missing_layers(&offer).unwrap(), [1, 2]);
 }
 
 async fn a_node_that_cannot_reproduce_a_layer_is_no_source() {
     let (from, to) = (Host::new().await, Host::new().await);
     let id = load_app(&from, "my/app:1").await;
     remove_outlines(&from);
-    let offer = from.runtime.offer_image(&id).await.unwrap();
+    let offer = from.runtime.images().offer_image(&id).await.unwrap();
     let fetch = |_| async { panic!("the layer is known to differ, so it is not fetched") };
-    let error = to.runtime.take_image(offer, fetch).await.unwrap_err();
+    let error = to.runtime.images().take_image(offer, fetch).await.unwrap_err();
     assert!(error.to_string().contains("cannot reproduce layer"), "{error}");
-    let sent: Vec<_> = from.runtime.send_layer(&id, 2).await.unwrap().collect().await;
+    let sent: Vec<_> = from.runtime.images().send_layer(&id, 2).await.unwrap().collect().await;
     assert!(matches!(sent[..], [Err(_)]), "{sent:?}");
 }
 
 async fn a_digest_needs_its_manifest() {
     let (from, to) = (Host::new().await, Host::new().await);
     let id = load_app(&from, "my/app:1").await;
-    let offer = from.runtime.offer_image(&id).await.unwrap();
+    let offer = from.runtime.images().offer_image(&id).await.unwrap();
     let manifest =
         format!(r#"{{"config":{{"mediaType":"","digest":"{id}","size":1}},"layers":[]}}"#);
     let digest = digest(manifest.as_bytes());
@@ -115,18 +115,21 @@ async fn a_digest_needs_its_manifest() {
     let disguised =
         ImageOffer { id: digest, config_json: manifest.clone(), layers: vec![], ..claimed.clone() };
     let fetch = |at| {
-        let layer = from.runtime.send_layer(&id, at);
+        let layer = from.runtime.images().send_layer(&id, at);
         async { Ok(layer.await.unwrap()) }
     };
     for (offer, message) in
         [(claimed.clone(), "no manifest shows"), (disguised, "is not an image configuration")]
     {
-        let error = to.runtime.take_image(offer, fetch).await.unwrap_err();
+        let error = to.runtime.images().take_image(offer, fetch).await.unwrap_err();
         assert!(error.to_string().contains(message), "{error}");
     }
     assert_eq!(to.runtime.find_image(&pinned).await.unwrap(), None);
 
     let manifests = serde_json::from_value(serde_json::json!([[manifest]])).unwrap();
-    to.runtime.take_image(ImageOffer { manifests, ..claimed }, fetch).await.unwrap();
-    assert!(to.runtime.offer_image(&pinned).await.unwrap().proves(&pinned), "it is passed on");
+    to.runtime.images().take_image(ImageOffer { manifests, ..claimed }, fetch).await.unwrap();
+    assert!(
+        to.runtime.images().offer_image(&pinned).await.unwrap().proves(&pinned),
+        "it is passed on"
+    );
 }

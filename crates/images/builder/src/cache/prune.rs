@@ -76,7 +76,7 @@ impl Cache {
         let mut entries = self.entries(index);
         let own_size = |entry: &UsageRecord| if entry.shared { 0 } else { entry.size };
         let mut used: i64 = entries.iter().map(own_size).sum();
-        let keep = bytes_to_keep(choice, used, self.runtime.free_bytes() as i64);
+        let keep = bytes_to_keep(choice, used, self.runtime.images().free_bytes() as i64);
         let mut gone = BTreeSet::new();
         for entry in entries
             .iter()
@@ -124,7 +124,7 @@ impl Cache {
         }
         let busy_ns =
             index.builds.iter().filter_map(Weak::upgrade).map(|build| build.begun_ns).min();
-        let (of_images, mut entries) = (self.runtime.layers_of_images(), Vec::new());
+        let (of_images, mut entries) = (self.runtime.images().layers_of_images(), Vec::new());
         for (id, (layer, height, usage)) in layers {
             let (in_use, shared) = (
                 busy_ns.is_some_and(|since| usage.used_ns >= since),
@@ -132,7 +132,7 @@ impl Cache {
             );
             // A base image is no part of the cache while it is an image.
             if !shared || !usage.description.is_empty() {
-                let entry = usage.entry(id, "regular", self.runtime.layer_bytes(layer));
+                let entry = usage.entry(id, "regular", self.runtime.images().layer_bytes(layer));
                 entries.push((height, UsageRecord { in_use, shared, ..entry }));
             }
         }

@@ -134,7 +134,7 @@ impl<'a> Mounts<'a> {
     async fn copy_of(&self, source: &Selection) -> Result<Tree> {
         let (tree, source) = (self.solver.tree(source.step).await?, source.clone());
         let copy = Tree::scratch(self.solver.build.runtime())?;
-        let room_bytes = self.solver.build.runtime().free_bytes();
+        let room_bytes = self.solver.build.runtime().images().free_bytes();
         blocking(move || duplicate(&copy, CONTENT, &tree, &source, room_bytes).map(|()| copy)).await
     }
 

@@ -10,15 +10,14 @@ use std::process::Command;
 
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
+use registry::digest_of;
 
+use crate::settle::settle;
+use crate::tree::write_layer;
+use crate::unpack::unpack_layer;
 use case::{EntryView, Line, Listing, archive, list};
 use generate::{Chance, Marks, image};
 use model::Tree;
-
-use crate::image::digest::digest_of;
-use crate::image::settle::settle;
-use crate::image::tree::write_layer;
-use crate::image::unpack::unpack_layer;
 
 fn archives(layers: &[Vec<Line>]) -> Vec<Vec<u8>> {
     layers.iter().enumerate().map(|(at, lines)| archive(at, lines)).collect()
@@ -139,7 +138,7 @@ fn the_model_agrees_with_umoci() {
         std::fs::write(path, record()).unwrap();
         return testkit::skip("it has written a new recording instead");
     }
-    let recorded = include_str!("../../../tests/data/umoci.txt");
+    let recorded = include_str!("../../tests/data/umoci.txt");
     let mut count = 0;
     for case in recorded.split("case\n").skip(1) {
         let (layers, result) = case.split_once("result\n").unwrap();

@@ -9,10 +9,10 @@ use std::io::{self, Write};
 
 use serde::{Deserialize, Serialize};
 
-use super::ImageStore;
-use crate::image::digest::Measure;
-use crate::image::outline::{OUTLINE, replay};
-use crate::image::tree::write_layer;
+use super::DiskStore;
+use crate::digest::Measure;
+use crate::outline::{OUTLINE, replay};
+use crate::tree::write_layer;
 
 /// The uncompressed archive that a layer gives, the same each time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ struct Notes {
     blobs: Vec<RemoteBlob>,
 }
 
-impl ImageStore {
+impl DiskStore {
     /// Reads the whole layer when it is asked for the first time.
     pub(crate) fn archive_of(&self, layer: &str) -> io::Result<LayerArchive> {
         if let Some(known) = self.notes(layer).archive {

@@ -14,14 +14,15 @@ use std::sync::{Arc, PoisonError};
 
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::{io_failed, refused};
+use registry::digest_of;
 use tokio::sync::OwnedMutexGuard;
 
-use super::{FILES_DIR, ImageStore, make_dir_mode, remove_any};
-use crate::image::digest::{Measure, digest_of};
-use crate::image::room::free_bytes;
-use crate::image::settle::settle;
-use crate::image::tree::write_layer;
-use crate::image::unpack::{Needs, unpack_outlined};
+use super::{DiskStore, FILES_DIR, make_dir_mode, remove_any};
+use crate::digest::Measure;
+use crate::room::free_bytes;
+use crate::settle::settle;
+use crate::tree::write_layer;
+use crate::unpack::{Needs, unpack_outlined};
 
 /// One layer of one image.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,7 +105,7 @@ impl Drop for Loose {
     }
 }
 
-impl ImageStore {
+impl DiskStore {
     /// The layer for this place, if it is there.
     pub(crate) fn find_layer(&self, place: &LayerPosition) -> Option<StoredLayer> {
         let known = self.known();

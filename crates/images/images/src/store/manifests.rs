@@ -7,13 +7,15 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use super::ImageStore;
-use crate::image::proof::ManifestChain;
-use crate::image::{StoredImage, is_digest};
+use registry::ManifestChain;
+use registry::is_digest;
+
+use super::DiskStore;
+use crate::StoredImage;
 
 const MANIFESTS_DIR: &str = "manifests";
 
-impl ImageStore {
+impl DiskStore {
     pub(crate) fn save_manifests(&self, chain: &ManifestChain) {
         let Some(digest) = chain.digest() else { return };
         let dir = self.data_dir.join(MANIFESTS_DIR);

@@ -6,9 +6,10 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use registry::digest_of;
+
 use super::layers::places;
-use super::{ImageStore, LAYERS_DIR, StoredImage};
-use crate::image::digest::digest_of;
+use super::{DiskStore, LAYERS_DIR, StoredImage};
 
 /// One file in one layer: what an empty directory cannot hide.
 fn layer() -> Vec<u8> {
@@ -39,7 +40,7 @@ fn image_v1() -> StoredImage {
 }
 
 /// Its name in the store.
-fn place_layer(store: &ImageStore) -> String {
+fn place_layer(store: &DiskStore) -> String {
     let layer = layer();
     let place = places(&[digest_of(&layer)]).remove(0);
     let loose = store.unpack(&place, &mut layer.as_slice(), || Ok(())).unwrap();
@@ -47,7 +48,7 @@ fn place_layer(store: &ImageStore) -> String {
 }
 
 fn record(dir: &Path) {
-    let store = ImageStore::open(dir).unwrap();
+    let store = DiskStore::open(dir).unwrap();
     let layers = vec![place_layer(&store)];
     store.add_image(StoredImage { layers, ..image_v1() }).unwrap();
     let mut database = store.database.into_inner().unwrap().unwrap();
@@ -63,7 +64,7 @@ fn a_recorded_store_of_format_1_is_opened() {
     let recorded = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/recorded/format-1");
     let dir = tempfile::tempdir().unwrap();
     copy(&recorded, dir.path());
-    let store = ImageStore::open(dir.path()).unwrap();
+    let store = DiskStore::open(dir.path()).unwrap();
     let expected = image_v1();
     for text in ["shoal/recorded:1", &expected.id, &expected.digests[0], "111111111111"] {
         assert_eq!(store.find(text).unwrap().as_ref(), Some(&expected), "{text}");
@@ -84,7 +85,7 @@ fn a_recorded_store_of_format_1_is_opened() {
     // It can be changed.
     store.remove("shoal/recorded:1", false, |_| None).unwrap();
     drop(store);
-    assert!(ImageStore::open(dir.path()).unwrap().list().is_empty());
+    assert!(DiskStore::open(dir.path()).unwrap().list().is_empty());
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -110,11 +111,11 @@ fn a_layer_that_is_gone_is_fetched_again() {
     let dir = tempfile::tempdir().unwrap();
     record(dir.path());
     let place = places(&[digest_of(&layer())]).remove(0);
-    let store = ImageStore::open(dir.path()).unwrap();
+    let store = DiskStore::open(dir.path()).unwrap();
     let name = store.find_layer(&place).unwrap().name;
     safefs::remove(&store.layer_dir(&name)).unwrap();
     drop(store);
-    let store = ImageStore::open(dir.path()).unwrap();
+    let store = DiskStore::open(dir.path()).unwrap();
     assert_eq!(store.find_layer(&place), None);
     place_layer(&store);
     assert!(store.find_layer(&place).is_some());

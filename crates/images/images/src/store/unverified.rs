@@ -3,12 +3,14 @@
 //! Such a layer never satisfies a pull, because layers have other names now. But the images that
 //! were recorded with it still use it until they are fetched again.
 
-use super::ImageStore;
-use super::layers::places;
-use crate::image::outline::{OUTLINE, recorded_digest};
-use crate::image::{ImageConfig, StoredImage};
+use registry::ImageConfig;
 
-impl ImageStore {
+use super::DiskStore;
+use super::layers::places;
+use crate::StoredImage;
+use crate::outline::{OUTLINE, recorded_digest};
+
+impl DiskStore {
     /// `true` if one of the image's layers was unpacked from an archive with another digest than
     /// its `diff_id`. Reads only the outlines of layers that an earlier release named.
     pub(crate) fn has_unverified_layer(&self, image: &StoredImage) -> bool {
@@ -26,7 +28,7 @@ impl ImageStore {
 mod tests {
     use super::super::layers::LayerPosition;
     use super::*;
-    use crate::image::digest::digest_of;
+    use registry::digest_of;
 
     fn layer(text: &str) -> Vec<u8> {
         let mut layer = tar::Builder::new(Vec::new());
@@ -45,7 +47,7 @@ mod tests {
         let diff_id = digest_of(&layer("true"));
         for (content, is_unverified) in [("true", false), ("forged", true)] {
             let dir = tempfile::tempdir().unwrap();
-            let store = ImageStore::open(dir.path()).unwrap();
+            let store = DiskStore::open(dir.path()).unwrap();
             let (loose, _) = store.unpack_any(&mut layer(content).as_slice()).unwrap();
             let old = store.keep_on(&LayerPosition::of_format_3(&diff_id), loose, &[]).unwrap();
             let image = StoredImage {

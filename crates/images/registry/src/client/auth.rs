@@ -12,10 +12,10 @@ use reqwest::{RequestBuilder, Response, StatusCode, Url};
 
 use super::Session;
 use super::upload::PUSH;
-use crate::image::login::{AuthDemand, ClientAuth, Registry, log_in, open};
-use crate::image::reach::Line;
-use crate::image::redirect::{self, Follow};
-use crate::image::retry::AskError;
+use crate::auth::{AuthDemand, ClientAuth, Registry, log_in, open};
+use crate::redirect::{self, Follow};
+use crate::retry::AskError;
+use crate::transport::Line;
 
 /// A connection to the registry and the current login, shared by parallel requests.
 pub(super) struct Pass {
@@ -228,8 +228,8 @@ const RENEW_AFTER_SHARE: f64 = 0.8;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::image::login::tests::{CHALLENGE, http, serve};
-    use crate::image::reference::parse_name;
+    use crate::auth::tests::{CHALLENGE, http, serve};
+    use crate::parse_name;
 
     #[tokio::test]
     async fn a_token_that_has_expired_is_replaced_in_the_middle_of_a_pull() {

@@ -7,9 +7,9 @@ use futures::future::try_join_all;
 use self::mock::{BASIC, Registry, Server, redirect, refusal, unauthorized};
 use super::upload::Content;
 use super::*;
-use crate::image::login::check;
-use crate::image::login::tests::{CHALLENGE, http, serve};
-use crate::image::reference::parse_name;
+use crate::auth::check;
+use crate::auth::tests::{CHALLENGE, http, serve};
+use crate::parse_name;
 
 const BLOBS: [&str; 6] = ["one", "two", "three", "four", "five", "six"];
 
@@ -34,7 +34,7 @@ async fn push(server: &Server) -> Result<(), RuntimeError> {
     let upload = async |blob: &'static str| {
         let digest = digest_of(blob.as_bytes());
         assert!(!session.has_blob(&digest).await?);
-        session.put_blob(&digest, &Content::Memory(blob.into()), |_| ()).await
+        session.put_blob(&digest, &Content::Memory(blob.into()), &|_| ()).await
     };
     try_join_all(BLOBS.map(upload)).await?;
     session.put_manifest("application/json", "{}").await
@@ -230,7 +230,7 @@ async fn a_server_that_the_registry_redirects_to_never_gets_the_login() {
         pull(&server, Some(password())).await.unwrap();
         pull(&server, Some(RegistryAuth::RegistryToken("t0".into()))).await.unwrap();
         let pushing = session(&server, Some(password())).for_pushing([].into_iter());
-        let blob = pushing.put_blob("sha256:1", &Content::Memory("a".into()), |_| ()).await;
+        let blob = pushing.put_blob("sha256:1", &Content::Memory("a".into()), &|_| ()).await;
         assert!(blob.and(pushing.put_manifest("application/json", "{}").await).is_err());
         let login = check(&server.address, &[Way::Plain], &password()).await;
         assert_eq!(login.is_err(), redirected == "/v2/");

@@ -9,6 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use interfaces::runtime::RuntimeError;
 use interfaces::runtime_errors::refused;
 use reqwest::header::{CONTENT_LENGTH, CONTENT_TYPE};
@@ -17,18 +18,18 @@ use tokio::sync::watch;
 
 use super::Session;
 use super::auth::Purpose;
-use crate::image::reach::{Line, STALL_LIMIT, Way};
-use crate::image::redirect::{SendError, location};
-use crate::image::retry::AskError;
+use crate::redirect::{SendError, location};
+use crate::retry::AskError;
+use crate::transport::{Line, STALL_LIMIT, Way};
 
 /// The bytes of a blob, which can be sent more than once.
-pub(crate) enum Content {
+pub enum Content {
     Memory(Bytes),
     File(Arc<File>, u64),
 }
 
 impl Content {
-    pub(crate) fn size(&self) -> u64 {
+    pub fn size(&self) -> u64 {
         match self {
             Self::Memory(bytes) => bytes.len() as u64,
             Self::File(_, size) => *size,
@@ -55,7 +56,7 @@ impl Content {
 
 impl Session {
     /// Asks for the right to write, and to read `sources`, other repositories of the registry.
-    pub(crate) fn for_pushing<'a>(mut self, sources: impl Iterator<Item = &'a str>) -> Self {
+    pub fn for_pushing<'a>(mut self, sources: impl Iterator<Item = &'a str>) -> Self {
         self.step = PUSH;
         self.scopes.push_str(",push");
         let scopes = sources.map(|source| format!("repository:{source}:pull"));
@@ -63,57 +64,67 @@ impl Session {
         self
     }
 
-    pub(crate) async fn has_blob(&self, digest: &str) -> Result<bool, RuntimeError> {
-        let path = format!("blobs/{digest}");
-        let head = |line: &Line, url: Url| line.client.head(url);
-        self.repeat(|| async {
-            match self.send(&self.url(&path).await?, Purpose::Shortcut, head).await {
-                // The storage behind the registry cannot be asked safely, so upload the blob.
-                Err(AskError::Broken(SendError::Downgrade(_))) => Ok(false),
-                // Some deny a repository that the first upload will make.
-                Err(error) if error.is_missing() || error.is_denied() => Ok(false),
-                answer => answer.map(|_| true),
-            }
+    pub fn has_blob<'a>(&'a self, digest: &'a str) -> BoxFuture<'a, Result<bool, RuntimeError>> {
+        Box::pin(async move {
+            let path = format!("blobs/{digest}");
+            let head = |line: &Line, url: Url| line.client.head(url);
+            self.repeat(|| async {
+                match self.send(&self.url(&path).await?, Purpose::Shortcut, head).await {
+                    // The storage behind the registry cannot be asked safely, so upload the blob.
+                    Err(AskError::Broken(SendError::Downgrade(_))) => Ok(false),
+                    // Some deny a repository that the first upload will make.
+                    Err(error) if error.is_missing() || error.is_denied() => Ok(false),
+                    answer => answer.map(|_| true),
+                }
+            })
+            .await
         })
-        .await
     }
 
     /// `true` if the registry has taken the blob from another of its repositories.
-    pub(crate) async fn mount_blob(&self, digest: &str, from: &str) -> bool {
-        let Ok(answer) = self.begin(Purpose::Shortcut, &[("mount", digest), ("from", from)]).await
-        else {
-            return false;
-        };
-        if answer.status() == StatusCode::CREATED {
-            return true;
-        }
-        // It has begun an upload instead.
-        if let Some(url) = location(&answer).filter(|url| url.origin() == answer.url().origin()) {
-            let _ = self.send(&url, Purpose::Shortcut, |line, url| line.client.delete(url)).await;
-        }
-        false
+    pub fn mount_blob<'a>(&'a self, digest: &'a str, from: &'a str) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let Ok(answer) =
+                self.begin(Purpose::Shortcut, &[("mount", digest), ("from", from)]).await
+            else {
+                return false;
+            };
+            if answer.status() == StatusCode::CREATED {
+                return true;
+            }
+            // It has begun an upload instead.
+            if let Some(url) = location(&answer).filter(|url| url.origin() == answer.url().origin())
+            {
+                let _ =
+                    self.send(&url, Purpose::Shortcut, |line, url| line.client.delete(url)).await;
+            }
+            false
+        })
     }
 
-    pub(crate) async fn put_blob(
-        &self,
-        digest: &str,
-        content: &Content,
-        progress: impl Fn(u64),
-    ) -> Result<(), RuntimeError> {
-        self.repeat(|| self.put_once(digest, content, &progress)).await
+    pub fn put_blob<'a>(
+        &'a self,
+        digest: &'a str,
+        content: &'a Content,
+        progress: &'a (dyn Fn(u64) + Sync),
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move { self.repeat(|| self.put_once(digest, content, progress)).await })
     }
 
-    pub(crate) async fn put_manifest(
-        &self,
-        media_type: &str,
-        manifest: &str,
-    ) -> Result<(), RuntimeError> {
-        let path = format!("manifests/{}", self.reference);
-        let put = |line: &Line, url: Url| {
-            line.client.put(url).header(CONTENT_TYPE, media_type).body(manifest.to_owned())
-        };
-        let attempt = || async { self.send(&self.url(&path).await?, Purpose::Other, put).await };
-        self.repeat(attempt).await.map(drop)
+    pub fn put_manifest<'a>(
+        &'a self,
+        media_type: &'a str,
+        manifest: &'a str,
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            let path = format!("manifests/{}", self.reference);
+            let put = |line: &Line, url: Url| {
+                line.client.put(url).header(CONTENT_TYPE, media_type).body(manifest.to_owned())
+            };
+            let attempt =
+                || async { self.send(&self.url(&path).await?, Purpose::Other, put).await };
+            self.repeat(attempt).await.map(drop)
+        })
     }
 
     async fn begin(&self, purpose: Purpose, query: &[(&str, &str)]) -> Result<Response, AskError> {
@@ -128,7 +139,7 @@ impl Session {
         &self,
         digest: &str,
         content: &Content,
-        progress: &impl Fn(u64),
+        progress: &(dyn Fn(u64) + Sync),
     ) -> Result<(), AskError> {
         let begun = self.begin(Purpose::Other, &[]).await?;
         let is_strict = self.pass().await.map_err(AskError::Login)?.line.way == Way::Checked;
@@ -175,15 +186,15 @@ impl Session {
     }
 }
 
-pub(crate) const PUSH: &str = "push the image";
+pub const PUSH: &str = "push the image";
 
 const PIECE_BYTES: u64 = 512 * 1024;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::image::login::tests::{CHALLENGE, http, serve};
-    use crate::image::reference::parse_name;
+    use crate::auth::tests::{CHALLENGE, http, serve};
+    use crate::parse_name;
 
     #[tokio::test]
     async fn a_token_for_pushing_is_shown_to_the_registry_only() {
@@ -199,7 +210,7 @@ mod tests {
         let text = format!("{address}/team/app:1");
         let session = Session::new(&parse_name(&text).unwrap(), &text, None, &[]);
         let session = session.for_pushing(["base"].into_iter());
-        session.put_blob("sha256:1", &Content::Memory("blob".into()), |_| ()).await.unwrap();
+        session.put_blob("sha256:1", &Content::Memory("blob".into()), &|_| ()).await.unwrap();
         let asked = registry.join().unwrap();
         let scopes = "scope=repository%3Ateam%2Fapp%3Apull%2Cpush&scope=repository%3Abase%3Apull ";
         assert!(asked[1].contains(scopes), "{}", asked[1]);

@@ -23,7 +23,7 @@ pub(crate) async fn push(node: Arc<Node>, request: ApiRequest) -> Answer {
     if !request.query.get("tag").is_empty() {
         reference = format!("{}:{}", familiar(&repository), request.query.get("tag"));
     }
-    let items = node.runtime.push_image(&reference, login(&request));
+    let items = node.runtime.images().push_image(&reference, login(&request));
     let items = items.map_err(|error| match error {
         RuntimeError::ImageMissing { .. } => {
             let message = format!("An image does not exist locally with the tag: {reference}");
@@ -64,7 +64,12 @@ pub(crate) async fn search(node: Arc<Node>, request: ApiRequest) -> Answer {
         Some(limit @ ..=100) => limit,
         Some(limit) => return Err(Fault::invalid("limit", format!("{limit} is not 1 to 100"))),
     };
-    let found = node.runtime.search_images(request.query.get("term"), limit, login(&request)).await;
+    let found = node
+        .runtime
+        .images()
+        .registry()
+        .search_images(request.query.get("term"), limit, login(&request))
+        .await;
     let mut found = found.map_err(|error| fault(&error))?;
     // Docker's API counts no image as automated any more.
     found.retain(|one| {

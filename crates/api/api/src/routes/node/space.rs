@@ -40,7 +40,7 @@ pub(crate) async fn disk_usage(server: Server, request: ApiRequest) -> Answer {
         add_shared(&mut images, &layers);
         let usage = usage_of_images(&images, &layers);
         if form.old {
-            shown["LayersSize"] = json!(node.runtime.images_size());
+            shown["LayersSize"] = json!(node.runtime.images().images_size());
         }
         form.add(&mut shown, "Image", json!(images), usage);
     }

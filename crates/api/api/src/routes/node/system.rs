@@ -217,6 +217,8 @@ pub(crate) async fn auth(node: Arc<Node>, mut request: ApiRequest) -> Answer {
     let missing = || Fault::new(ErrorCode::Unauthenticated, "name a user and a password");
     let auth = RegistryAuth::of_json(login.to_string().as_bytes()).ok_or_else(missing)?;
     node.runtime
+        .images()
+        .registry()
         .check_login(&server, &auth)
         .await
         .map_err(|error| Fault::new(ErrorCode::Unauthenticated, base::chain(&error).to_string()))?;

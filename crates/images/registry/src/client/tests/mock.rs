@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 
-use crate::image::login::tests::http;
+use crate::auth::tests::http;
 
 /// `me:hush`, as the password is sent.
 pub(super) const BASIC: &str = "Basic bWU6aHVzaA==";

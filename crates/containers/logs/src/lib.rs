@@ -1,0 +1,49 @@
+//! Reads container logs, and forwards them to log drivers such as syslog, GELF and Fluentd.
+//!
+//! The shim writes each container's output to files. [`read`] streams those files, and [`forward`]
+//! sends them to a driver's receiver. Both see the container only through [`LogSource`].
+
+mod driver;
+mod reader;
+mod stream;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use futures::future::BoxFuture;
+
+pub use crate::driver::{expand_tag, forward};
+pub use crate::stream::read;
+
+/// One run of a container whose log is read.
+pub trait LogSource: Send + Sync {
+    /// Returns the container's directory, which holds its log files.
+    fn dir(&self) -> &Path;
+
+    /// Returns the number of this run. Only standalone containers have more than one.
+    fn run(&self) -> u64;
+
+    /// Returns `true` once the process of this run has been executed.
+    fn has_started(&self) -> bool;
+
+    /// Returns `true` if a reader should not wait for more output.
+    fn is_finished(&self) -> bool;
+
+    /// Returns `true` if a later run has taken this one's place.
+    fn is_replaced(&self) -> bool;
+
+    /// Waits until this run has ended.
+    fn ended(&self) -> BoxFuture<'_, ()>;
+}
+
+/// The details of a container that log drivers add to its messages.
+#[derive(Clone, Debug, Default)]
+pub struct ContainerMetadata {
+    pub id: String,
+    pub name: String,
+    pub image: String,
+    pub image_id: String,
+    pub command: Vec<String>,
+    pub labels: BTreeMap<String, String>,
+    pub created_at_ms: u64,
+}

@@ -1,0 +1,133 @@
+//! Implements [`Runtime`], the interface through which the agent runs tasks.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+
+use interfaces::runtime::{
+    BoxStream, ContainerConfig, ContainerObservation, ContainerState, HealthCounts, ImageRecord,
+    LogLine, LogOptions, MountedDataFile, PullItem, RegistryAuth, Runtime, RuntimeError,
+};
+use interfaces::runtime_errors::blocking;
+use shim::proto::Request;
+
+use crate::container::{Container, Phase};
+use crate::{ContainerRuntime, create, listen, operate};
+
+impl Runtime for ContainerRuntime {
+    async fn find_image(&self, reference: &str) -> Result<Option<ImageRecord>, RuntimeError> {
+        self.inner.images.find(reference)
+    }
+
+    fn pull_image(
+        &self,
+        reference: &str,
+        auth: Option<RegistryAuth>,
+    ) -> BoxStream<Result<PullItem, RuntimeError>> {
+        self.inner.images.pull_image(reference, auth)
+    }
+
+    fn load_image(
+        &self,
+        archive: BoxStream<std::io::Result<bytes::Bytes>>,
+    ) -> BoxStream<Result<PullItem, RuntimeError>> {
+        self.inner.images.load_image(archive)
+    }
+
+    async fn list_images(&self) -> Result<Vec<ImageRecord>, RuntimeError> {
+        Ok(self.inner.images.list())
+    }
+
+    async fn remove_image(
+        &self,
+        reference: &str,
+        force: bool,
+    ) -> Result<Vec<String>, RuntimeError> {
+        self.inner.images.remove_image(reference, force).await
+    }
+
+    async fn create(&self, config: &ContainerConfig) -> Result<(), RuntimeError> {
+        // Until the container holds its layers nobody may sweep them.
+        let kept = self.inner.images.keep_layers().await;
+        let (inner, config) = (Arc::clone(&self.inner), config.clone());
+        blocking("create the container", move || {
+            let _kept = kept;
+            create::create(&inner, &config)
+        })
+        .await
+    }
+
+    async fn give(&self, id: &str, files: Vec<MountedDataFile>) -> Result<(), RuntimeError> {
+        let container = self.container(id)?;
+        if container.phase() == Phase::Created {
+            *container.given.lock().unwrap_or_else(PoisonError::into_inner) = files;
+        } else {
+            container.replace_files(&files).await;
+        }
+        Ok(())
+    }
+
+    async fn health_changed(&self, id: &str, seen: Option<HealthCounts>) -> HealthCounts {
+        match self.container(id) {
+            Ok(container) => container.health_changed(seen).await,
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    async fn listens(&self, id: &str, ports: &[u16]) {
+        match self.container(id) {
+            Ok(container) => listen::listens(&container, ports).await,
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    async fn start(&self, id: &str) -> Result<(), RuntimeError> {
+        operate::start(&self.inner, id, Vec::new()).await.map(drop)
+    }
+
+    async fn stop(&self, id: &str, grace: base::Millis) -> Result<(), RuntimeError> {
+        operate::stop(&self.container(id)?, grace).await
+    }
+
+    async fn lease(&self, id: &str, lease: Option<interfaces::volumes::VolumeLease>) {
+        self.lease_container(id, lease).await;
+    }
+
+    async fn prolong(&self, id: &str, until: base::Millis) {
+        let Ok(container) = self.container(id) else { return };
+        container.lease.store(until.0, Ordering::Relaxed);
+        if container.phase() != Phase::Created {
+            container.request(Request::Lease { until_ms: until.0 }).await;
+        }
+    }
+
+    async fn wait(&self, id: &str) -> Result<ContainerState, RuntimeError> {
+        loop {
+            let container = self.container(id)?;
+            let ended = container.wait_for(Phase::has_ended).await;
+            // A run that was prepared anew before it began has no end of its own.
+            if container.phase().has_ended() || !container.is_replaced() {
+                return Ok(ended.state());
+            }
+        }
+    }
+
+    async fn observe(&self) -> Result<Vec<ContainerObservation>, RuntimeError> {
+        let observe = |container: &Arc<Container>| ContainerObservation {
+            id: container.record.id.clone(),
+            state: container.state(),
+        };
+        let all = self.inner.all_containers();
+        Ok(all.iter().filter(|one| one.record.standalone().is_none()).map(observe).collect())
+    }
+
+    async fn remove(&self, id: &str) -> Result<(), RuntimeError> {
+        operate::remove(&self.inner, id).await
+    }
+
+    fn logs(&self, id: &str, options: LogOptions) -> BoxStream<Result<LogLine, RuntimeError>> {
+        match self.container(id) {
+            Ok(container) => logs::read(container, options),
+            Err(error) => Box::pin(futures::stream::iter([Err(error)])),
+        }
+    }
+}

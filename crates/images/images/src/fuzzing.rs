@@ -1,0 +1,59 @@
+//! Entry points for fuzzing the parsers of layers, archives and image documents.
+//!
+//! Whatever the input is, each one must return normally and write only below the given directory.
+
+use std::path::{Path, PathBuf};
+
+use registry::ImageConfig;
+use registry::manifest::{Manifest, ManifestIndex, choose_platform};
+
+use crate::archive;
+use crate::extract::extract;
+use crate::reference::parse_wanted;
+use crate::settle::settle;
+use crate::store::DiskStore;
+use crate::unpack::unpack_layer;
+
+/// Bytes as a layer, unpacked into the empty folder `dest` and settled on `below`.
+pub fn layer(bytes: &[u8], dest: &Path, below: &[PathBuf]) {
+    // That garbage is refused is the rule.
+    if let Ok(unpacked) = unpack_layer(bytes, dest) {
+        drop(settle(dest, unpacked.needs, below));
+    }
+}
+
+/// Bytes as the archive of `image load`, into an image store in `folder`.
+pub fn image_archive(bytes: &[u8], folder: &Path) {
+    let path = folder.join("archive.tar");
+    std::fs::write(&path, bytes).expect("the folder can be written");
+    let store = DiskStore::open(folder).expect("the store was left whole");
+    drop(archive::load(&store, &path, &mut |_| {}));
+}
+
+/// Bytes as the documents of an image.
+pub fn image_documents(bytes: &[u8]) {
+    if let Ok(config) = ImageConfig::parse(bytes) {
+        let _ = config.created_ms();
+    }
+    drop(serde_json::from_slice::<Manifest>(bytes));
+    if let Ok(index) = serde_json::from_slice::<ManifestIndex>(bytes) {
+        let _ = choose_platform(&index.manifests).is_some_and(|entry| entry.is_index());
+    }
+}
+
+/// Bytes as the Dockerfile lines of `commit --change`.
+pub fn image_changes(bytes: &[u8]) {
+    let changes = [String::from_utf8_lossy(bytes).into_owned()];
+    drop(dockerfile::apply_changes(&mut serde_json::Map::new(), &changes));
+}
+
+/// A text as what a user names an image by.
+pub fn image_wanted(text: &str) {
+    drop(parse_wanted(text));
+}
+
+/// Bytes as an archive that is copied into the tree at `root`.
+pub fn copied_in(bytes: &[u8], root: &Path) {
+    let root = safefs::Root::open(root).expect("the folder is there");
+    drop(extract(std::io::Cursor::new(bytes.to_vec()), &root, Path::new(""), None));
+}

@@ -1,0 +1,82 @@
+//! Receives the archive of `image load` and imports its images.
+//!
+//! The archive is written to a temporary file first, because its manifest may come last.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use interfaces::runtime::{BoxStream, PullItem, RuntimeError};
+use interfaces::runtime_errors::{blocking, io_failed, refused};
+use tokio::io::AsyncWriteExt;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::gc::{keep_layers, sweep_later};
+use crate::room::Room;
+use crate::{ImageStore, Inner, STREAM_ITEMS_MAX, archive};
+
+impl ImageStore {
+    /// Progress, then a record for each image of the archive or the error.
+    pub fn load_image(
+        &self,
+        stream: BoxStream<std::io::Result<Bytes>>,
+    ) -> BoxStream<Result<PullItem, RuntimeError>> {
+        let (sender, receiver) = mpsc::channel(STREAM_ITEMS_MAX);
+        let inner = Arc::clone(&self.inner);
+        tokio::spawn(async move {
+            if let Err(error) = load(&inner, stream, &sender).await {
+                let _ = sender.send(Err(error)).await;
+            }
+            sweep_later(&inner);
+        });
+        Box::pin(ReceiverStream::new(receiver))
+    }
+}
+
+async fn load(
+    inner: &Arc<Inner>,
+    mut stream: BoxStream<std::io::Result<Bytes>>,
+    sender: &mpsc::Sender<Result<PullItem, RuntimeError>>,
+) -> Result<(), RuntimeError> {
+    let _kept = keep_layers(inner).await;
+    let dir = inner.store.ingest_path()?;
+    let path = dir.join("archive");
+    let step = io_failed("receive the archive", &path);
+    let received = async {
+        let mut file = tokio::fs::File::create(&path).await.map_err(&step)?;
+        let mut room = Room::new(&dir);
+        loop {
+            let next = tokio::time::timeout(CHUNK_LIMIT, stream.next())
+                .await
+                .map_err(|_| refused("receive the archive", "the sender has stopped"))?;
+            let Some(chunk) = next else { break };
+            let chunk = chunk.map_err(&step)?;
+            room.take(chunk.len() as u64).map_err(&step)?;
+            file.write_all(&chunk).await.map_err(&step)?;
+        }
+        file.flush().await.map_err(&step)
+    };
+    let loaded = match received.await {
+        Ok(()) => {
+            let (store, progress) = (Arc::clone(&inner.store), sender.clone());
+            blocking("load the archive", move || {
+                archive::load(&store, &path, &mut |item| {
+                    // A slow reader misses steps, not the end.
+                    let _ = progress.try_send(Ok(PullItem::Progress(item)));
+                })
+            })
+            .await
+        }
+        Err(error) => Err(error),
+    };
+    inner.store.discard(&dir);
+    for image in loaded? {
+        let _ = sender.send(Ok(PullItem::Done(image.record()))).await;
+    }
+    Ok(())
+}
+
+/// Between two pieces of an archive.
+const CHUNK_LIMIT: Duration = Duration::from_secs(60);

@@ -1,0 +1,129 @@
+//! Lists, tags, measures and removes images.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use interfaces::runtime::{ImageRecord, RuntimeError};
+use interfaces::runtime_errors::{blocking, invalid};
+use registry::parse_name;
+
+use crate::gc::sweep_later;
+use crate::{ImageStore, StoredImage};
+
+impl ImageStore {
+    /// Finds an image by name, digest or ID.
+    pub fn find(&self, reference: &str) -> Result<Option<ImageRecord>, RuntimeError> {
+        Ok(self.inner.store.find(reference)?.map(|image| image.record()))
+    }
+
+    #[must_use]
+    pub fn list(&self) -> Vec<ImageRecord> {
+        self.inner.store.list().iter().map(StoredImage::record).collect()
+    }
+
+    /// Removes a name, and the image with its last name. Returns the lines that Docker prints.
+    pub fn remove_image<'a>(
+        &'a self,
+        reference: &'a str,
+        force: bool,
+    ) -> BoxFuture<'a, Result<Vec<String>, RuntimeError>> {
+        Box::pin(async move {
+            let inner = Arc::clone(&self.inner);
+            let reference = reference.to_owned();
+            let lines = blocking("remove the image", move || {
+                inner.store.remove(&reference, force, |id| inner.users.container_using(id))
+            })
+            .await?;
+            sweep_later(&self.inner);
+            Ok(lines)
+        })
+    }
+
+    /// Gives an image another name.
+    pub fn tag_image<'a>(
+        &'a self,
+        image: &'a str,
+        name: &'a str,
+    ) -> BoxFuture<'a, Result<(), RuntimeError>> {
+        Box::pin(async move {
+            let (image, name, store) =
+                (image.to_owned(), name.to_owned(), Arc::clone(&self.inner.store));
+            blocking("name the image", move || {
+                let missing = || RuntimeError::ImageMissing {
+                    reference: image.clone(),
+                    detail: String::new(),
+                };
+                let mut found = store.find(&image)?.ok_or_else(missing)?;
+                let tagged = parse_name(&name)?.tagged();
+                let tagged = tagged
+                    .ok_or_else(|| invalid("tag", format!("`{name}` has a digest: write a tag")))?;
+                found.references.push(tagged);
+                store.add_image(found).map(drop)
+            })
+            .await
+        })
+    }
+
+    /// Returns those of the IDs `among` whose image no container uses, and has no name unless `all`
+    /// is set.
+    #[must_use]
+    pub fn unused_images(&self, among: &[String], all: bool) -> Vec<String> {
+        let unused = |image: &StoredImage| {
+            among.contains(&image.id)
+                && self.inner.users.container_using(&image.id).is_none()
+                && (all || image.references.is_empty())
+        };
+        self.inner.store.list().into_iter().filter(unused).map(|image| image.id).collect()
+    }
+
+    /// Removes the images that [`Self::unused_images`] lists. Answers docker's lines and the bytes
+    /// that are free now.
+    pub fn prune_images<'a>(
+        &'a self,
+        among: &'a [String],
+        all: bool,
+    ) -> BoxFuture<'a, Result<(Vec<String>, u64), RuntimeError>> {
+        Box::pin(async move {
+            let unused = self.unused_images(among, all);
+            let (mut lines, mut bytes) = (Vec::new(), 0);
+            for image in self.inner.store.list().into_iter().filter(|one| unused.contains(&one.id))
+            {
+                // By its id, with all its names; one that came into use meanwhile stays.
+                let references = image.references.clone();
+                let mut removed = Ok(Vec::new());
+                for reference in &references {
+                    removed = self.remove_image(reference, false).await;
+                }
+                if references.is_empty() {
+                    removed = self.remove_image(&image.id, false).await;
+                }
+                if let Ok(removed) = removed {
+                    lines.extend(removed);
+                    bytes += image.size_bytes;
+                }
+            }
+            sweep_later(&self.inner);
+            Ok((lines, bytes))
+        })
+    }
+
+    /// Bytes of an image's layers, lowest first; nothing for an image that is not there.
+    pub fn layer_sizes<'a>(&'a self, image_id: &'a str) -> BoxFuture<'a, Vec<u64>> {
+        Box::pin(async move {
+            let image = self.inner.store.list().into_iter().find(|image| image.id == image_id);
+            let layers = image.map(|image| image.layers).unwrap_or_default();
+            let store = &self.inner.store;
+            let folders: Vec<_> = layers.iter().map(|layer| store.layer_dir(layer)).collect();
+            let measured = tokio::task::spawn_blocking(move || {
+                folders.iter().map(|folder| safefs::size(folder)).collect()
+            });
+            measured.await.unwrap_or_default()
+        })
+    }
+
+    /// Bytes of all images together: layers that several have count once.
+    #[must_use]
+    pub fn images_size(&self) -> u64 {
+        self.inner.store.layers_size()
+    }
+}

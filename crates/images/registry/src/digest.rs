@@ -1,0 +1,24 @@
+//! Computes and validates the SHA-256 digests that name blobs, manifests and images.
+
+use ring::digest::SHA256;
+
+/// `sha256:` and the digest of `bytes` in hexadecimal.
+pub fn digest_of(bytes: &[u8]) -> String {
+    digest_text(ring::digest::digest(&SHA256, bytes).as_ref())
+}
+
+/// `sha256:` and 64 hexadecimal digits.
+pub fn is_digest(text: &str) -> bool {
+    text.strip_prefix("sha256:").is_some_and(|hex| {
+        hex.len() == 64 && hex.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
+    })
+}
+
+/// Formats a raw SHA-256 hash as `sha256:…`.
+pub fn digest_text(digest: &[u8]) -> String {
+    let mut text = String::from("sha256:");
+    for byte in digest {
+        text.push_str(&format!("{byte:02x}"));
+    }
+    text
+}

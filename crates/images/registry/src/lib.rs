@@ -1,0 +1,66 @@
+//! An HTTP client for image registries, as the OCI distribution specification describes them.
+//!
+//! [`RegistryClient`] holds a node's registry settings and answers queries that need no local
+//! images. A [`Session`] talks to one repository: it logs in, retries, and transfers manifests and
+//! blobs. The crate also defines the documents that registries serve. It stores nothing; pulling
+//! and pushing whole images is the job of the `images` crate.
+
+mod auth;
+mod client;
+mod config;
+mod digest;
+mod download;
+mod lookup;
+pub mod manifest;
+mod proof;
+mod redirect;
+mod retry;
+mod search;
+pub mod tls;
+mod transport;
+
+use interfaces::runtime::{RegistryAuth, RuntimeError};
+use interfaces::runtime_errors::invalid;
+use types::ImageName;
+
+pub use crate::client::upload::{Content, PUSH};
+pub use crate::client::{CHUNKS_MAX, Download, Session, check_descriptor};
+pub use crate::config::{ExecutionConfig, ImageConfig, LAYERS_MAX, RootFs};
+pub use crate::digest::{digest_of, digest_text, is_digest};
+pub use crate::download::http_client;
+pub use crate::lookup::RemoteImage;
+pub use crate::proof::ManifestChain;
+pub use crate::search::SearchResult;
+
+/// The settings with which a node reaches registries.
+#[derive(Clone, Debug, Default)]
+pub struct RegistryClient {
+    /// Registries (`host` or `host:port`) that may use plain HTTP or an unverified certificate.
+    pub insecure: Vec<String>,
+    /// Mirrors of docker.io, as `https://host[:port]`. They are tried before docker.io.
+    pub mirrors: Vec<String>,
+}
+
+impl RegistryClient {
+    /// Opens a session with the repository of `name`. Errors call the image `text`.
+    #[must_use]
+    pub fn session(&self, name: &ImageName, text: &str, auth: Option<RegistryAuth>) -> Session {
+        Session::new(name, text, auth, &self.insecure)
+    }
+
+    /// Opens a session with each mirror that may have the image, in the order to try them.
+    #[must_use]
+    pub fn mirror_sessions(&self, name: &ImageName, text: &str) -> Vec<Session> {
+        let mirrors = self.mirrors.iter().filter(|_| name.registry == "docker.io");
+        mirrors.map(|mirror| Session::mirrored(name, text, mirror, &self.insecure)).collect()
+    }
+}
+
+/// Understands a name, with its defaults filled in.
+pub fn parse_name(text: &str) -> Result<ImageName, RuntimeError> {
+    ImageName::parse(text)
+        .map_err(|fault| invalid("image", format!("{}; {}", fault.message, fault.hint)))
+}
+
+/// Longest configuration or manifest.
+pub const DOCUMENT_BYTES_MAX: u64 = 8 * 1024 * 1024;
