@@ -52,7 +52,12 @@ impl<'a> Build<'a> {
             )
             .into());
         }
-        let config = self.runtime().remote_config(reference, self.login(reference).await?).await;
+        let config = self
+            .runtime()
+            .images()
+            .registry()
+            .config(reference, self.login(reference).await?)
+            .await;
         let is_from_worker = self
             .image_sharing()
             .shared_image(reference)
@@ -75,7 +80,7 @@ impl<'a> Build<'a> {
         if let Some((_, snapshot)) = self.input(reference)? {
             return Ok(snapshot.clone());
         }
-        if let Ok(snapshot) = self.runtime().pin_image(id).await {
+        if let Ok(snapshot) = self.runtime().images().pin_image(id).await {
             return Ok(snapshot);
         }
         let mut items = self.runtime().pull_image(reference, self.login(reference).await?);
@@ -87,7 +92,7 @@ impl<'a> Build<'a> {
             }
         }
         let changed = |_| format!("{reference} has changed during the build: build again").into();
-        self.runtime().pin_image(id).await.map_err(changed)
+        self.runtime().images().pin_image(id).await.map_err(changed)
     }
 
     /// The result of another target, if the reference names one.

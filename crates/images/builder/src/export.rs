@@ -86,6 +86,7 @@ impl Build<'_> {
             if matches!(kind, "docker" | "oci") {
                 let archive = self
                     .runtime()
+                    .images()
                     .save_snapshot(config_json.clone(), snapshot.clone(), names)
                     .map_err(Failure::new)?;
                 let vertex = self.job.vertex(&format!("exporting to {kind} image format"));
@@ -119,8 +120,11 @@ impl Build<'_> {
         vertex: &Vertex,
     ) -> Result<()> {
         let (id, events) = (digest(config_json.as_bytes()), &self.builder.host.events);
-        let recorded =
-            self.runtime().record_image(config_json.to_owned(), snapshot.clone(), names.to_vec());
+        let recorded = self.runtime().images().record_image(
+            config_json.to_owned(),
+            snapshot.clone(),
+            names.to_vec(),
+        );
         recorded.await.map_err(Failure::new)?;
         vertex.done("exporting layers", 0);
         vertex.done(&format!("writing image {id}"), 0);

@@ -72,7 +72,7 @@ impl ImageSharing {
             Some(image)
                 if self.has_name_from_peer(&image, &tag) && self.is_copy_from_worker(&image) =>
             {
-                self.runtime.untag_image(&image.id, &tag).await
+                self.runtime.images().untag_image(&image.id, &tag).await
             }
             _ => Ok(()),
         }
@@ -80,7 +80,7 @@ impl ImageSharing {
 
     /// `true` if this node has the image, and none of its layers is known to differ from it.
     pub(crate) async fn has_sound_image(&self, reference: &str) -> Result<bool, RuntimeError> {
-        match self.runtime.has_unverified_layer(reference).await {
+        match self.runtime.images().has_unverified_layer(reference).await {
             Err(RuntimeError::ImageMissing { .. }) => Ok(false),
             checked => checked.map(|is_unverified| !is_unverified),
         }
@@ -109,7 +109,7 @@ impl ImageSharing {
     /// `false` if the image keeps an unverified layer. It then stays in use: most such layers were
     /// only packed differently, and it may be the last copy.
     async fn replace_layers(&self, image: &ImageRecord, login: Option<RegistryAuth>) -> bool {
-        if !self.runtime.has_unverified_layer(&image.id).await.unwrap_or(false) {
+        if !self.runtime.images().has_unverified_layer(&image.id).await.unwrap_or(false) {
             return true;
         }
         let replaced = match image.digests.iter().find(|pinned| !pinned.ends_with(&image.id)) {
@@ -131,7 +131,9 @@ impl ImageSharing {
 
     /// `false` if the registry can't say, or can't replace the image.
     async fn replace_if_forged(&self, pinned: &str, id: &str, login: Option<RegistryAuth>) -> bool {
-        match timeout(REGISTRY_MAX, self.runtime.confirm_digest(pinned, id, login.clone())).await {
+        match timeout(REGISTRY_MAX, self.runtime.images().confirm_digest(pinned, id, login.clone()))
+            .await
+        {
             Ok(Ok(true)) => true,
             Ok(Ok(false)) => {
                 tracing::warn!(image = pinned, id, "the digest means another image; pulling it");

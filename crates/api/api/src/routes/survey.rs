@@ -49,7 +49,7 @@ pub(crate) async fn usage(turn: Turn, request: ApiRequest) -> Answer {
 
 /// Without their options, which may hold the password of a file server.
 pub(crate) async fn node_volumes(node: Arc<node::Node>, _: ApiRequest) -> Answer {
-    let volumes = node.runtime.volumes().map_err(|error| super::fault(&error))?;
+    let volumes = node.runtime.volumes().list().map_err(|error| super::fault(&error))?;
     Ok(docker_api::list(volumes.into_iter().map(move |volume| {
         let is_used = node.runtime.is_volume_used(&volume.name);
         json!({ "Name": volume.name, "Created": volume.created_at_ms, "InUse": is_used })

@@ -86,9 +86,9 @@ pub(super) async fn import(node: Arc<Node>, request: ApiRequest) -> Answer {
     }
     let archive = match source.as_str() {
         "-" => request.into_body().into_data_stream().map_err(std::io::Error::other).boxed(),
-        url => runtime.download(url).await.map_err(|error| fault(&error))?,
+        url => runtime.images().registry().download(url).await.map_err(|error| fault(&error))?,
     };
-    let image = runtime.import_image(archive, image).await.map_err(bare_fault)?;
+    let image = runtime.images().import_image(archive, image).await.map_err(bare_fault)?;
     image.references.iter().for_each(|name| images::emit_of(&node, "tag", &image, name));
     images::emit_of(&node, "import", &image, &image.id);
     let warning = sharing::announce(&node, &image.references, Some(ImageOrigin::Built)).await;
