@@ -45,7 +45,7 @@ const SENT: &str = "sent.json";
 
 /// Fills the container's names into `template`, the value of the log option `tag`.
 #[must_use]
-pub fn expand_tag(template: &str, container: &dyn LogSourceMetadata) -> String {
+pub fn expand_tag(template: &str, container: &ContainerMetadata) -> String {
     let options = [("tag".to_owned(), template.to_owned())].into();
     let driver = LogDriver { options, ..LogDriver::default() };
     Form::new(&driver, container, &[], &LogAddress::Tcp(String::new())).tag

@@ -74,8 +74,9 @@ pub struct StartRecord {
 
 #[cfg(test)]
 mod tests {
-    use std::path::{Path, PathBuf};
+    use std::fs;
 
+    use safefs::read_record;
     use serde::de::DeserializeOwned;
 
     use super::*;

@@ -283,7 +283,7 @@ impl Index {
 
     /// A document named by its digest.
     fn blob(&self, digest: &str) -> Result<Vec<u8>, RuntimeError> {
-        if !super::is_digest(digest) {
+        if !registry::is_digest(digest) {
             return Err(invalid("archive", format!("{digest:?} is not a digest")));
         }
         let bytes = self.document(&blob_path(digest))?;

@@ -17,6 +17,8 @@ use crate::RegistryClient;
 use crate::redirect::{self, Follow};
 use crate::transport::{Line, Way};
 
+type Body = BoxStream<io::Result<Bytes>>;
+
 /// A client for a server, with this node's authorities and proxies. It follows no redirection, and
 /// each request needs a limit of time.
 pub fn http_client(server: &Url) -> Result<reqwest::Client, RuntimeError> {
@@ -26,10 +28,7 @@ pub fn http_client(server: &Url) -> Result<reqwest::Client, RuntimeError> {
 
 impl RegistryClient {
     /// The body of the answer to a GET of `url`; without a scheme that is HTTP.
-    pub fn download<'a>(
-        &'a self,
-        url: &'a str,
-    ) -> BoxFuture<'a, Result<BoxStream<io::Result<Bytes>>, RuntimeError>> {
+    pub fn download<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<Body, RuntimeError>> {
         Box::pin(async move { Ok(self.download_with(url, None).await?.0) })
     }
 
@@ -38,8 +37,7 @@ impl RegistryClient {
         &'a self,
         url: &'a str,
         authorization: Option<String>,
-    ) -> BoxFuture<'a, Result<(BoxStream<io::Result<Bytes>>, Option<SystemTime>), RuntimeError>>
-    {
+    ) -> BoxFuture<'a, Result<(Body, Option<SystemTime>), RuntimeError>> {
         Box::pin(async move {
             let step = "download the file";
             let whole = if url.contains("://") { url.to_owned() } else { format!("http://{url}") };
@@ -80,7 +78,8 @@ impl RegistryClient {
             let modified = answer.headers().get(header::LAST_MODIFIED);
             let modified =
                 modified.and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
-            Ok((Box::pin(answer.bytes_stream().map_err(io::Error::other)), modified))
+            let body: Body = Box::pin(answer.bytes_stream().map_err(io::Error::other));
+            Ok((body, modified))
         })
     }
 }
