@@ -22,7 +22,7 @@ impl Node {
     }
 
     pub(crate) fn local(&self, name: &str) -> io::Result<Option<Volume>> {
-        self.runtime.volume(name).map_err(io::Error::other)
+        self.runtime.volumes().find(name).map_err(io::Error::other)
     }
 }
 
@@ -35,7 +35,7 @@ impl Duty {
     pub(crate) fn mark(&self) -> io::Result<()> {
         let _folder = lock(&self.slot.folder);
         let runtime = &self.node.runtime;
-        let checked = runtime.check_volume_directory(&self.slot.name);
+        let checked = runtime.volumes().check_directory(&self.slot.name);
         let failure = match &checked {
             Err(fault) if self.node.is_failure(&self.slot, fault) => Some(fault.to_string()),
             Err(DirectoryFault::Unknown(error)) => return Err(ended(error)),
@@ -52,7 +52,7 @@ impl Duty {
             // `Replaced` gets here only while nothing protects the volume. Until then it may be
             // given another directory or a disk.
             (Ok(_) | Err(DirectoryFault::Replaced), known) => {
-                runtime.mark_volume(&local.name, known.unwrap_or(own))
+                runtime.volumes().mark(&local.name, known.unwrap_or(own))
             }
             (Err(_), _) => Ok(()),
         }
@@ -62,7 +62,7 @@ impl Duty {
     pub(crate) async fn create(&self) -> io::Result<()> {
         let mut empty = Volume::default();
         empty.labels.clone_from(&self.volume.labels);
-        let made = self.node.runtime.create_volume(&self.slot.name, empty).await;
+        let made = self.node.runtime.volumes().create(&self.slot.name, empty).await;
         made.map(drop).map_err(io::Error::other)
     }
 
@@ -71,7 +71,7 @@ impl Duty {
         self.create().await?;
         self.blocking(|duty| {
             let _folder = lock(&duty.slot.folder);
-            duty.node.runtime.mark_volume_anew(&duty.slot.name, duty.own_mark())?;
+            duty.node.runtime.volumes().mark_as_new(&duty.slot.name, duty.own_mark())?;
             let mut status = duty.slot.status();
             status.failure = None;
             status.read_failed_at = None;

@@ -84,7 +84,7 @@ pub(crate) async fn layers(node: &Node) -> Result<Layers, Fault> {
     for record in node.runtime.list_images().await.map_err(|error| fault(&error))? {
         let ids = config(&record)["rootfs"]["diff_ids"].take();
         let ids: Vec<String> = serde_json::from_value(ids).unwrap_or_default();
-        let sizes = node.runtime.layer_sizes(&record.id).await;
+        let sizes = node.runtime.images().layer_sizes(&record.id).await;
         layers.insert(record.id, ids.into_iter().zip(sizes).collect());
     }
     Ok(layers)
@@ -212,7 +212,7 @@ pub(crate) async fn history(node: Arc<Node>, request: ApiRequest) -> Answer {
     let steps = config(&record)["history"].take();
     let steps = steps.as_array().cloned().unwrap_or_default();
     // Every step has a layer unless it is marked as empty.
-    let mut sizes = node.runtime.layer_sizes(&record.id).await.into_iter();
+    let mut sizes = node.runtime.images().layer_sizes(&record.id).await.into_iter();
     let has_layer = |step: &Value| step["empty_layer"].as_bool() != Some(true);
     let sizes: Vec<u64> = steps
         .iter()
@@ -394,7 +394,7 @@ pub(crate) async fn save(node: Arc<Node>, request: ApiRequest) -> Answer {
     if names.is_empty() {
         return Err(Fault::invalid("names", "name an image"));
     }
-    let archive = node.runtime.save_images(&names).map_err(|error| match error {
+    let archive = node.runtime.images().save_images(&names).map_err(|error| match error {
         RuntimeError::ImageMissing { reference, .. } => {
             Fault::new(ErrorCode::NotFound, format!("No such image: {reference}"))
         }
@@ -413,7 +413,11 @@ pub(crate) async fn tag(node: Arc<Node>, request: ApiRequest) -> Answer {
     let (repository, tag) = (request.query.get("repo"), request.query.get("tag"));
     let name = if tag.is_empty() { repository.to_owned() } else { format!("{repository}:{tag}") };
     let whole_name = read_name(&name)?.to_string();
-    node.runtime.tag_image(&request.parameter, &name).await.map_err(|error| fault(&error))?;
+    node.runtime
+        .images()
+        .tag_image(&request.parameter, &name)
+        .await
+        .map_err(|error| fault(&error))?;
     emit_of(&node, "tag", &image, &whole_name);
     let warning =
         sharing::announce(&node, &[whole_name], node.image_sharing.origin_of_image(&image)).await;
@@ -492,7 +496,7 @@ pub(crate) async fn distribution(node: Arc<Node>, request: ApiRequest) -> Answer
         return Ok(docker_api::json(&built));
     }
     let whole_name = name.to_string();
-    let lookup = node.runtime.look_up(&whole_name, login(&request));
+    let lookup = node.runtime.images().registry().look_up(&whole_name, login(&request));
     let found =
         match node.image_sharing.fallback_image(reference).await.and_then(sharing::distribution) {
             Some(of_worker) => {
