@@ -11,11 +11,11 @@ use nix::mount::MsFlags;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountOptions {
     pub flags: MsFlags,
-    /// In their order.
+    /// The propagation flags, in the order in which they were given.
     pub propagation: Vec<MsFlags>,
-    /// Read-only with all that is mounted below; kernels have it since 5.12.
+    /// Submounts are read-only too. This needs Linux 5.12.
     pub readonly_below: bool,
-    /// For the file system itself.
+    /// The options that are passed to the file system.
     pub data: String,
 }
 
@@ -49,13 +49,13 @@ impl MountOptions {
         self.flags.contains(MsFlags::MS_BIND)
     }
 
-    /// Flags that a bind mount takes only when it is mounted once more.
+    /// Returns the flags that a bind mount only accepts in a second, remounting call.
     pub fn of_itself(&self) -> MsFlags {
         self.flags - MsFlags::MS_BIND - MsFlags::MS_REC - MsFlags::MS_REMOUNT
     }
 }
 
-/// Mounts a file system among the mounts of this process, with the options of mount(8).
+/// Mounts a file system in this process's mount namespace, with the options of mount(8).
 pub fn mount_at(target: &Path, kind: &str, device: &str, words: &[String]) -> io::Result<()> {
     let options = MountOptions::parse(words);
     let given = |text: &str| (!text.is_empty() && text != "none").then(|| text.to_owned());
@@ -64,7 +64,7 @@ pub fn mount_at(target: &Path, kind: &str, device: &str, words: &[String]) -> io
     Ok(())
 }
 
-/// The flags of `shared`, `rslave` and the like.
+/// Returns the flags for a propagation option such as `shared` or `rslave`.
 #[must_use]
 pub fn propagation(word: &str) -> Option<MsFlags> {
     let (kind, below) = match word.strip_prefix('r') {
@@ -81,7 +81,7 @@ pub fn propagation(word: &str) -> Option<MsFlags> {
     Some(kind | below)
 }
 
-/// Word, whether it sets or clears, and the flag.
+/// Each option's name, whether it sets or clears its flag, and the flag.
 const FLAGS: &[(&str, bool, MsFlags)] = &[
     ("async", false, MsFlags::MS_SYNCHRONOUS),
     ("atime", false, MsFlags::MS_NOATIME),

@@ -3,17 +3,17 @@
 //! The rules and the error messages are Docker's. The caller reads both files through a
 //! [`Root`](crate::Root), so that a link in the image cannot lead to the host's files.
 
-/// Numbers of the user that a container runs as.
+/// The IDs of the user that a container runs as.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     pub uid: u32,
     pub gid: u32,
     pub groups: Vec<u32>,
-    /// Never empty: `/` for one that the image does not know.
+    /// The home directory, or `/` if the image does not know the user.
     pub home: String,
 }
 
-/// The name or number given cannot be turned into numbers.
+/// Why a user or group could not be resolved.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UserError {
     /// Use a number, or a name that the image's /etc/passwd has.
@@ -27,8 +27,8 @@ pub enum UserError {
     Range(String),
 }
 
-/// Resolves `user` (`name|uid[:group|gid]`, empty: root) and supplementary `groups` with the texts
-/// of an image's passwd and group files.
+/// Resolves `user` and the supplementary `groups` against the contents of an image's passwd and
+/// group files. `user` has the form `name|uid[:group|gid]`, and is root if it is empty.
 pub fn resolve_user(
     user: &str,
     groups: &[String],
@@ -112,7 +112,7 @@ fn find_group(wanted: &str, group: &str) -> Result<u32, UserError> {
         .ok_or_else(|| UserError::NoGroup(wanted.to_owned()))
 }
 
-/// `None` for a name.
+/// Returns `None` if `text` is a name rather than a number.
 fn parse_number(text: &str) -> Result<Option<u32>, UserError> {
     let digits = text.strip_prefix('-').unwrap_or(text);
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {

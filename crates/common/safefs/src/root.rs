@@ -26,12 +26,12 @@ impl Root {
         Ok(Self(nix::fcntl::open(path, flags, Mode::empty())?))
     }
 
-    /// A directory below the root as a root of its own.
+    /// Opens a subdirectory as a new root.
     pub fn below(&self, path: &Path) -> io::Result<Self> {
         self.open_at(path, OFlag::O_PATH | OFlag::O_DIRECTORY).map(Self)
     }
 
-    /// The root itself once more.
+    /// Opens a second descriptor for the root.
     pub fn duplicate(&self) -> io::Result<OwnedFd> {
         self.0.try_clone()
     }
@@ -41,7 +41,7 @@ impl Root {
         self.open_how(path, flags, ResolveFlag::RESOLVE_IN_ROOT)
     }
 
-    /// Opens `path` below the root if there is no link on the way.
+    /// Opens `path` below the root, and fails if any component is a symlink.
     pub fn open_plain(&self, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
         self.open_how(path, flags, ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_SYMLINKS)
     }
@@ -97,8 +97,8 @@ impl Root {
         Err(io::Error::from_raw_os_error(libc::EAGAIN))
     }
 
-    /// Opens the directory `path`, making what is missing, mode 0755, owner root. Links are
-    /// followed also where they lead to nothing yet.
+    /// Opens the directory `path`, and creates missing components with mode 0755, owned by root.
+    /// Dangling symlinks are followed too.
     pub fn open_or_make_dir(&self, path: &Path) -> io::Result<OwnedFd> {
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY;
         match self.open_at(path, flags) {
@@ -123,7 +123,8 @@ impl Root {
         Ok(parent)
     }
 
-    /// Makes an empty file at `path`, or where its links lead, unless something is there.
+    /// Creates an empty file at `path`, or at its symlink's target, unless something is already
+    /// there.
     pub fn ensure_file(&self, path: &Path) -> io::Result<()> {
         match self.open_at(path, OFlag::O_PATH) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -137,7 +138,7 @@ impl Root {
         Ok(())
     }
 
-    /// Where the link at `path` leads, if it is one.
+    /// Returns the target of `path` if it is a symlink.
     fn link_at(&self, path: &Path) -> io::Result<Option<PathBuf>> {
         match self.open_plain(path, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
             Ok(fd) => match readlinkat(&fd, "") {
@@ -170,8 +171,8 @@ impl Root {
     }
 }
 
-/// `path` without links, as the container would follow them; `link_at` says where a path without
-/// links leads if it is one. What is not there is taken as it is written.
+/// Resolves the symlinks in `path` as the container would. `link_at` returns the target of an
+/// already resolved path if that is a symlink. Missing components are kept as they are written.
 pub fn resolve(
     path: &Path,
     link_at: impl Fn(&Path) -> io::Result<Option<PathBuf>>,

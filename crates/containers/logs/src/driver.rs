@@ -1,9 +1,8 @@
-//! What containers write, sent on to other programs.
+//! Forwards a container's log to the receiver of its log driver.
 //!
-//! Owns: following a container's log file, and how far it was sent.
-//! Does not know: the forms of messages, sockets. Invariant: a receiver that is away holds no
-//! program up, and misses nothing that the node still keeps; after a break some lines may come
-//! twice.
+//! The forwarder follows the log file and records how far the receiver has got. An unreachable
+//! receiver therefore never blocks the container, and misses nothing that the node still has. After
+//! an interruption, some lines may be delivered twice.
 
 mod connection;
 mod format;
@@ -28,12 +27,12 @@ use self::connection::{End, Witness};
 use self::format::Form;
 use crate::{ContainerMetadata, LogSource};
 
-/// How far a container's log was sent.
+/// How far a container's log has been delivered.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct Sent {
-    /// Time of the last line that arrived, in nanoseconds.
+    /// The timestamp of the last delivered line, in nanoseconds.
     at_ns: u64,
-    /// The container has ended, and all has arrived.
+    /// The container has exited and all of its lines were delivered.
     #[serde(default)]
     is_over: bool,
     /// The run of a standalone container that has ended.
@@ -94,7 +93,7 @@ pub fn forward(
     })
 }
 
-/// As the options of docker's syslog driver say.
+/// Builds the TLS configuration from the options of Docker's syslog driver.
 fn tls(driver: &LogDriver) -> io::Result<Arc<ClientConfig>> {
     let option = |name: &str| driver.options.get(name).map(Path::new);
     let own = option("syslog-tls-cert").zip(option("syslog-tls-key"));
@@ -121,7 +120,8 @@ struct LogForwarder {
 }
 
 impl LogForwarder {
-    /// Goes on behind the last line of an earlier run; `false` when nothing is left to do.
+    /// Continues after the last line of an earlier run. Returns `false` if there is nothing left to
+    /// send.
     fn resume(&mut self) -> bool {
         let run = self.container.run();
         if self.sent.is_over {
@@ -133,7 +133,7 @@ impl LogForwarder {
         !self.container.is_replaced()
     }
 
-    /// Returns when the container has ended and all has arrived.
+    /// Returns once the container has exited and every line has been delivered.
     async fn run(&mut self) -> io::Result<()> {
         let mut end = self.open().await?;
         self.form.begin();
@@ -198,7 +198,7 @@ impl LogForwarder {
         end.mark(self.form.place(), &self.form.last_name())
     }
 
-    /// A removed container has no place for it any more.
+    /// Errors are ignored, because a removed container no longer has a directory.
     fn note(&mut self) {
         self.noted = Instant::now();
         let _ = safefs::write_record(&self.container.dir().join(SENT), &self.sent);
@@ -210,7 +210,7 @@ impl LogForwarder {
     }
 }
 
-/// How often a receiver is asked whether it has what was sent.
+/// How often the connection is checked for acknowledgements.
 const LOOK_PERIOD: Duration = Duration::from_millis(250);
 const NOTE_PERIOD: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(250);

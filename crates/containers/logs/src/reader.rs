@@ -1,9 +1,8 @@
-//! Reading a container's output, also while it is written and rotated.
+//! Reads a container's log files, even while the shim writes and rotates them.
 //!
-//! Owns: tail, since, until and follow over the current and the rotated files.
-//! Does not know: the shim, but for the form of its files.
-//! Invariant: lines come oldest first, each once, as long as their file is there; a file that is
-//! rotated while it is read is read to its end, because it stays open.
+//! The reader implements `tail`, `since` and `until` across the current and the rotated files. It
+//! returns each line once, oldest first. A file that is rotated away stays open, so it is still
+//! read to its end.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -16,14 +15,14 @@ use bytes::Bytes;
 use interfaces::runtime::{LogLine, LogOptions, LogStream};
 use shim::logfile::{FILES_MAX, LogEntry, file_path};
 
-/// Where a reader stands.
+/// A position in a container's log.
 #[derive(Debug)]
 pub(crate) struct LogReader {
     path: PathBuf,
     options: LogOptions,
     /// Files still to be read, oldest first; the last one may be growing.
     files: VecDeque<OpenFile>,
-    /// Lines to pass over, for `tail`.
+    /// The number of lines still to skip for `tail`.
     skip: u64,
     ended: bool,
 }
@@ -32,12 +31,13 @@ pub(crate) struct LogReader {
 struct OpenFile {
     reader: BufReader<File>,
     inode: u64,
-    /// Begin of a line whose end is not there yet.
+    /// The start of a line whose newline has not been written yet.
     partial: Vec<u8>,
 }
 
 impl LogReader {
-    /// Opens all files of `path`. None at all is not an error: nothing was printed yet.
+    /// Opens the log at `path` and its rotated files. Missing files only mean that nothing was
+    /// logged yet.
     pub(crate) fn open(path: &Path, options: LogOptions) -> io::Result<Self> {
         let mut files = open_all(path)?;
         let mut skip = 0;
@@ -57,7 +57,7 @@ impl LogReader {
         Ok(Self { path: path.to_owned(), options, files, skip, ended: false })
     }
 
-    /// The next lines, at most [`BATCH_LINES`]; empty when there are none now.
+    /// Returns up to [`BATCH_LINES`] lines, or none if there are no new ones.
     pub(crate) fn next_batch(&mut self) -> io::Result<Vec<LogLine>> {
         let mut batch = Vec::new();
         while batch.len() < BATCH_LINES && !self.ended {
@@ -78,7 +78,7 @@ impl LogReader {
         Ok(batch)
     }
 
-    /// `until` has been reached: there will be no more lines.
+    /// Returns `true` once `until` has been reached.
     pub(crate) fn has_ended(&self) -> bool {
         self.ended
     }
@@ -100,7 +100,7 @@ impl LogReader {
         batch.push(line);
     }
 
-    /// At the end of the newest file we know: whether there are newer ones now.
+    /// Called at the end of the newest known file. Returns whether there are newer files now.
     fn follow_rotation(&mut self) -> io::Result<bool> {
         let Some(last) = self.files.back() else { return Ok(false) };
         match std::fs::metadata(&self.path) {
@@ -127,7 +127,7 @@ impl OpenFile {
         Ok(Self { reader: BufReader::with_capacity(64 * 1024, file), inode, partial: Vec::new() })
     }
 
-    /// A whole line with its newline; `None` while there is none.
+    /// Returns the next line with its newline, or `None` if it is not complete yet.
     fn read_line(&mut self) -> io::Result<Option<Vec<u8>>> {
         self.reader.read_until(b'\n', &mut self.partial)?;
         if !self.partial.ends_with(b"\n") {
@@ -152,11 +152,9 @@ impl OpenFile {
     }
 }
 
-/// All files, oldest first.
-///
-/// A rotation meanwhile moves every file one up, the oldest first, so that for a moment one number
-/// is missing. Looking from the newest up meets every file at least once; one that was moved along
-/// is met twice and taken once.
+/// Opens all files, oldest first. A concurrent rotation renames each file to the next number,
+/// starting with the oldest, so one number is briefly missing. Going from newest to oldest finds
+/// every file at least once, and duplicates are dropped.
 fn open_all(path: &Path) -> io::Result<VecDeque<OpenFile>> {
     let mut files: VecDeque<OpenFile> = VecDeque::new();
     let mut missing = 0;
@@ -194,7 +192,7 @@ fn parse_line(line: &[u8]) -> Option<LogLine> {
 /// Lines handed out at once.
 pub(crate) const BATCH_LINES: usize = 512;
 
-/// Pause before looking again when following.
+/// How often a followed log is polled.
 pub(crate) const FOLLOW_PERIOD: Duration = Duration::from_millis(50);
 
 #[cfg(test)]

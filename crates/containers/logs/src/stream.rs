@@ -67,5 +67,5 @@ async fn send_logs(
     }
 }
 
-/// Items waiting for a slow reader.
+/// How many lines may wait for a slow reader.
 const STREAM_ITEMS_MAX: usize = 256;

@@ -1,8 +1,7 @@
-//! The AppArmor profile of containers that ask for none of their own.
+//! Loads the default AppArmor profile for containers, which has the rules of Docker's
+//! `docker-default`.
 //!
-//! Owns: its rules, which are those of docker's `docker-default`, and that it is loaded.
-//! Does not know: containers.
-//! Invariant: a node that cannot load it runs containers without, and says so.
+//! If the profile cannot be loaded, the node logs that and runs containers without it.
 
 use std::fs;
 use std::io::{self, Write};
@@ -10,7 +9,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Once;
 
-/// The profile's name, loaded when it is missing; empty where there is none.
+/// Returns the profile's name, and loads it if necessary. The name is empty if the node has no
+/// profile.
 pub(crate) fn default_profile() -> &'static str {
     let enabled = fs::read_to_string("/sys/module/apparmor/parameters/enabled");
     if !enabled.is_ok_and(|text| text.starts_with('Y')) {
@@ -34,7 +34,7 @@ pub(crate) fn default_profile() -> &'static str {
     ""
 }
 
-/// `NAME (enforce)`, a line for each.
+/// `profiles` has one line per profile, such as `NAME (enforce)`.
 fn is_loaded(profiles: &str) -> bool {
     profiles.lines().any(|line| line.split(' ').next() == Some(NAME))
 }
@@ -60,7 +60,7 @@ fn load(rules: &str) -> io::Result<()> {
     }
 }
 
-/// Rules as moby's (`profiles/apparmor/template.go`), with what this node's AppArmor brings along.
+/// Returns moby's rules (`profiles/apparmor/template.go`), with the includes that this node has.
 fn rules(dir: &Path) -> String {
     let has = |name: &str| dir.join(name).exists();
     let mut text = String::new();
@@ -91,8 +91,8 @@ fn rules(dir: &Path) -> String {
 
 const NAME: &str = "shoal-default";
 
-/// In `/proc` a container writes to its processes and to the settings of its own namespaces only,
-/// in `/sys` to its groups.
+/// In `/proc`, a container may write only to its processes and the settings of its own namespaces.
+/// In `/sys`, it may write only to its cgroups.
 const DENIED: &[(&str, &str)] = &[
     ("@{PROC}/*", "w"),
     (

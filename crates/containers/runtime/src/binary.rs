@@ -1,10 +1,8 @@
-//! The program file of shims.
+//! Keeps a sealed in-memory copy of the Shoal binary, from which every shim is executed.
 //!
-//! Owns: a sealed copy of our own binary in memory, from which every shim is executed.
-//! Does not know: what a shim does.
-//! Invariant: nothing inside a container can change the copy, even though `/proc/self/exe` leads
-//! to it until the container's program is executed. Neither can an upgrade of the file on disk
-//! change what runs under an older daemon.
+//! Until a container's process is executed, `/proc/self/exe` leads to this binary, so nothing in a
+//! container may be able to change it. The copy also means that upgrading the file on disk does not
+//! change the shims of a running daemon.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek};
@@ -16,16 +14,16 @@ use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use nix::mount::{MsFlags, mount};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
-/// Something that can be executed as a shim.
+/// An immutable copy of the binary.
 #[derive(Debug)]
 pub(crate) enum ShimBinary {
     Sealed(OwnedFd),
-    /// Where the kernel forbids executing memory: a copy behind a read-only mount.
+    /// A copy behind a read-only mount, for kernels that forbid executing memory files.
     Mounted(PathBuf),
 }
 
 impl ShimBinary {
-    /// Copies `binary`; the copy in `run_dir` is made only where memory cannot be executed.
+    /// Copies `binary`. `run_dir` is used only if memory files cannot be executed.
     pub(crate) fn make(binary: &Path, run_dir: &Path) -> io::Result<Self> {
         if memory_may_be_executed() {
             match sealed_copy(binary) {
@@ -36,7 +34,8 @@ impl ShimBinary {
         mounted_copy(binary, run_dir).map(Self::Mounted)
     }
 
-    /// Path to execute, valid in this process and in a child until it executes it.
+    /// Returns the path to execute. It is valid in this process, and in a child until it calls
+    /// exec.
     pub(crate) fn path(&self) -> PathBuf {
         match self {
             Self::Sealed(fd) => PathBuf::from(format!("/proc/self/fd/{}", fd.as_raw_fd())),
@@ -80,13 +79,13 @@ fn mounted_copy(binary: &Path, run_dir: &Path) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-/// `vm.memfd_noexec` of 2 refuses executable memory files altogether.
+/// Setting `vm.memfd_noexec` to 2 forbids executable memory files.
 fn memory_may_be_executed() -> bool {
     fs::read_to_string("/proc/sys/vm/memfd_noexec").map_or(true, |text| text.trim() != "2")
 }
 
-/// Copies what the kernel maps and leaves out debug information, which is most of the file and
-/// would otherwise sit in memory.
+/// Copies only the segments that the kernel maps. Debug information is most of the file, and would
+/// otherwise stay in memory.
 fn copy_loaded_part(from: &mut File, to: &mut File) -> io::Result<()> {
     let size = from.metadata()?.len();
     let end = loaded_end(from)?.filter(|end| *end <= size);
@@ -100,7 +99,8 @@ fn copy_loaded_part(from: &mut File, to: &mut File) -> io::Result<()> {
     Ok(())
 }
 
-/// End of the last loaded segment of a 64-bit little-endian ELF file; `None` for anything else.
+/// Returns the end of the last loadable segment, or `None` unless the file is a 64-bit
+/// little-endian ELF.
 fn loaded_end(file: &File) -> io::Result<Option<u64>> {
     let mut header = [0; 64];
     match file.read_exact_at(&mut header, 0) {
@@ -125,7 +125,6 @@ fn loaded_end(file: &File) -> io::Result<Option<u64>> {
     Ok(last.and_then(|ends| ends.into_iter().max()))
 }
 
-/// Bytes of a program header.
 const SEGMENT: usize = 56;
 const MFD_EXEC: libc::c_uint = 0x0010;
 

@@ -21,7 +21,7 @@ pub use self::step::{StepConfig, StepEnd, StepSource};
 use crate::ContainerRuntime;
 use crate::create::make_layer;
 
-/// A snapshot mounted for this process alone, with an empty layer on top.
+/// A layer stack that is mounted for this process only, with an empty writable layer on top.
 #[derive(Debug)]
 pub struct Workspace {
     view: View,
@@ -30,7 +30,8 @@ pub struct Workspace {
 }
 
 impl Workspace {
-    /// Valid while this lives. Links below it must be resolved by the caller.
+    /// The path is valid while the workspace exists. The caller must resolve symlinks below it
+    /// safely.
     #[must_use]
     pub fn root(&self) -> PathBuf {
         format!("/proc/self/fd/{}/.", self.view.root.as_fd().as_raw_fd()).into()
@@ -65,7 +66,8 @@ impl ContainerRuntime {
         })
     }
 
-    /// Puts what was written in a workspace on `base`: its own snapshot, or any if that is empty.
+    /// Turns the files written in a workspace into a layer on top of `base`. `base` must be the
+    /// workspace's own stack, unless that is empty.
     pub fn seal(
         &self,
         workspace: Workspace,

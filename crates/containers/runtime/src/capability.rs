@@ -1,15 +1,13 @@
-//! Capabilities as bit sets.
+//! Computes a container's capabilities as a bit set, starting from Docker's default.
 //!
-//! Owns: docker's default set, and adding to and dropping from it.
-//! Does not know: how a process is given them.
-//! Invariant: a set never holds a capability that this kernel does not have.
+//! A set never contains a capability that the running kernel lacks.
 
 use std::fs;
 
 use shim::oci::Capabilities;
 use types::{CAPABILITIES, Capability};
 
-/// Capabilities that a container gets when nothing is added or dropped; docker's list.
+/// Docker's default capabilities.
 const DEFAULT: [&str; 14] = [
     "CHOWN",
     "DAC_OVERRIDE",
@@ -27,7 +25,7 @@ const DEFAULT: [&str; 14] = [
     "AUDIT_WRITE",
 ];
 
-/// The bit of a known name; for constants.
+/// Returns the bit for a name that is known to exist, for use in constants.
 pub(crate) const fn bit(name: &str) -> u64 {
     let mut at = 0;
     while at < CAPABILITIES.len() {
@@ -39,14 +37,13 @@ pub(crate) const fn bit(name: &str) -> u64 {
     panic!("no such capability");
 }
 
-/// The capabilities of a container: docker's default with `add` and `drop` applied. `ALL` is
-/// allowed in both; a name that is added wins over `drop: ALL`, one that is dropped over
-/// `add: ALL`. The error is the name that does not exist.
+/// Applies `add` and `drop` to the default set. Both accept `ALL`: an added name overrides `drop:
+/// ALL`, and a dropped name overrides `add: ALL`. The error is the name that does not exist.
 pub(crate) fn resolve(add: &[String], drop: &[String]) -> Result<u64, String> {
     resolve_of(add, drop, available())
 }
 
-/// `available`: what this process may give to others.
+/// `available` holds the capabilities that this process can pass on.
 fn resolve_of(add: &[String], drop: &[String], available: u64) -> Result<u64, String> {
     let added = parse(add)?;
     let dropped = parse(drop)?;
@@ -62,7 +59,7 @@ fn resolve_of(add: &[String], drop: &[String], available: u64) -> Result<u64, St
     Ok((base & !dropped.named & available | added.named) & supported())
 }
 
-/// The same capabilities in every set that a program's user decides about.
+/// Puts the same capabilities into every set that applies to the process.
 pub(crate) fn sets(bits: u64) -> Capabilities {
     let names = CAPABILITIES.iter().enumerate().filter(|(number, _)| bits & (1 << number) != 0);
     let names: Vec<String> = names.map(|(_, name)| format!("CAP_{name}")).collect();
@@ -92,7 +89,7 @@ fn parse(names: &[String]) -> Result<CapabilityNames, String> {
     Ok(parsed)
 }
 
-/// Every capability of this kernel.
+/// Returns all capabilities of this kernel.
 fn supported() -> u64 {
     let last: u32 = fs::read_to_string("/proc/sys/kernel/cap_last_cap")
         .ok()
@@ -101,7 +98,7 @@ fn supported() -> u64 {
     u64::MAX >> (63 - last.min(63))
 }
 
-/// Those that this process may give to others.
+/// Returns the capabilities that this process can pass on.
 fn available() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let bits = status.lines().find_map(|line| line.strip_prefix("CapBnd:"));

@@ -1,10 +1,8 @@
-//! One container as the daemon sees it.
+//! Tracks one container inside the daemon: its phase, and the connection to its shim.
 //!
-//! Owns: its phase, and its connection to the shim.
-//! Does not know: images; how a container is made.
-//! Invariant: the phase only moves forward (created, starting, running, ended), and "lost" is said
-//! only when the shim's lock is free and there is no exit record. The next run of a standalone
-//! container is another `Container` with the same id and the same [`Shared`].
+//! The phase only moves forward: created, starting, running, ended. A container counts as lost only
+//! if its shim's lock is free and there is no exit record. Each run of a standalone container is a
+//! separate `Container` with the same ID and the same [`Shared`].
 
 mod events;
 
@@ -35,7 +33,7 @@ use crate::record::ContainerRecord;
 use crate::traces::{read_exit, read_start, shim_has_ended, try_lock};
 use crate::volume::LeaseState;
 
-/// Where a container is, with what only the daemon needs to know.
+/// A container's state, including details that only the daemon needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
     Created,
@@ -45,7 +43,7 @@ pub(crate) enum Phase {
         started_at: Timestamp,
     },
     Exited(Exit),
-    /// Its program never ran.
+    /// Its process was never executed.
     Failed {
         error: RuntimeError,
         exit: Exit,
@@ -74,12 +72,12 @@ impl Phase {
     }
 }
 
-/// Parts of a container that all its runs have in common.
+/// The state that all runs of a container share.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
-    /// One start, stop, removal or change of its files at a time.
+    /// Serializes starts, stops, removal and changes to the container's files.
     pub(crate) turn: Arc<tokio::sync::Mutex<()>>,
-    /// Held while its layer must not be mounted anew; taken before `turn`.
+    /// Held while the writable layer must not be mounted again. Take it before `operation_lock`.
     pub(crate) layer: Arc<tokio::sync::Mutex<()>>,
     /// Held while its output is sent to a log driver.
     pub(crate) forwarding: tokio::sync::Mutex<()>,
@@ -97,7 +95,7 @@ pub(crate) struct Container {
     pub(crate) run_dir: PathBuf,
     cgroups: Cgroups,
     runtime: Weak<Inner>,
-    /// Of a program that joins a container: that container.
+    /// For an exec process, the container that it runs in.
     joins: Option<Arc<Container>>,
     phase: Mutex<Phase>,
     /// The phase for those who wait, set once the event of its change has been told.
@@ -106,12 +104,12 @@ pub(crate) struct Container {
     pub(crate) started_at: OnceLock<Timestamp>,
     /// Checks that ended before this time were reported by an earlier daemon.
     known_since_ms: u64,
-    /// Copy of the freezer's state, which only this daemon changes.
+    /// A copy of the freezer's state, which only this daemon changes.
     paused: AtomicBool,
     control: Mutex<Option<mpsc::Sender<Request>>>,
-    /// Secrets and configs, until its start.
+    /// The secrets and configs to hand to the shim when the container starts.
     pub(crate) given: Mutex<Vec<MountedDataFile>>,
-    /// Until when it may run without a word of the managers, if that has an end.
+    /// The time until which it may run without contact with the managers, if there is a limit.
     pub(crate) lease: AtomicU64,
     pub(crate) volume_lease: Mutex<LeaseState>,
     /// The last checks of its health, oldest first.
@@ -153,7 +151,7 @@ impl Container {
         }
     }
 
-    /// A program that is to join this container.
+    /// Creates the `Container` for an exec process in this container.
     pub(crate) fn joining(self: &Arc<Self>, inner: &Arc<Inner>, record: ContainerRecord) -> Self {
         let [dir, run_dir] = [&self.dir, &self.run_dir].map(|at| at.join("execs").join(&record.id));
         Self {
@@ -196,7 +194,7 @@ impl Container {
         Ok(())
     }
 
-    /// Lets a paused container go on, also so that it takes a signal.
+    /// Resumes a paused container, which is also needed for it to receive a signal.
     pub(crate) fn thaw(&self) -> Result<(), RuntimeError> {
         let group = &self.record.cgroup;
         if self.is_paused()
@@ -210,7 +208,7 @@ impl Container {
         Ok(())
     }
 
-    /// Where it is, with its health.
+    /// Returns the container's state, including its health.
     pub(crate) fn state(&self) -> ContainerState {
         let mut state = self.phase().state();
         if let ContainerState::Running { health, .. } = &mut state {
@@ -219,7 +217,7 @@ impl Container {
         state
     }
 
-    /// The program's pid, for a step that needs a running container.
+    /// Returns the main process's PID, or fails `step` if the container is not running.
     pub(crate) fn running(&self, step: &'static str) -> Result<u32, RuntimeError> {
         match self.phase() {
             Phase::Running { pid, .. } => Ok(pid),
@@ -227,7 +225,7 @@ impl Container {
         }
     }
 
-    /// `None`: nobody looks.
+    /// Returns `None` if the container has no health check.
     pub(crate) fn health(&self) -> Option<HealthCounts> {
         let retries = self.record.health_retries;
         let last = self.checks.borrow().last().cloned().unwrap_or_default();
@@ -253,7 +251,7 @@ impl Container {
         }
     }
 
-    /// A connection for streams of their own, when its shim can do that.
+    /// Opens a separate connection for attached streams, if the shim supports that.
     pub(crate) async fn connect(&self) -> Result<UnixStream, RuntimeError> {
         if self.features.load(Ordering::Relaxed) == 0 {
             let problem = "it was started by an earlier release: replace it first";
@@ -262,7 +260,7 @@ impl Container {
         connect(&self.run_dir).await.map_err(io_failed("reach the container", &self.run_dir))
     }
 
-    /// Waits until `reached` holds.
+    /// Waits until `reached` returns `true`.
     pub(crate) async fn wait_for(&self, reached: impl FnMut(&Phase) -> bool) -> Phase {
         let mut receiver = self.announced.subscribe();
         match receiver.wait_for(reached).await {
@@ -272,8 +270,8 @@ impl Container {
         }
     }
 
-    /// Executes the shim and follows it. Returns when it has been spawned. The output is held
-    /// until so many `readers` have attached.
+    /// Spawns the shim and starts following its reports. The shim holds back the output until
+    /// `readers` clients have attached.
     pub(crate) async fn launch(
         self: &Arc<Self>,
         binary: &Arc<ShimBinary>,
@@ -353,8 +351,8 @@ impl Container {
         });
     }
 
-    /// Sends a request, also when the connection is just being made anew. Gives up when the
-    /// container does not run or after [`REQUEST_LIMIT`]; whoever asks waits for the effect anyway.
+    /// Sends a request, even while the connection is being reopened. It gives up if the container
+    /// is not running, or after [`REQUEST_LIMIT`]. Callers wait for the request's effect anyway.
     pub(crate) async fn request(&self, request: Request) {
         let deadline = tokio::time::Instant::now() + REQUEST_LIMIT;
         while self.phase().is_alive() && tokio::time::Instant::now() < deadline {
@@ -368,7 +366,7 @@ impl Container {
         }
     }
 
-    /// Puts new content in the place of what a running container has.
+    /// Replaces the secrets and configs of a running container.
     pub(crate) async fn replace_files(&self, files: &[MountedDataFile]) {
         for piece in pieces(files) {
             self.request(piece).await;
@@ -380,7 +378,7 @@ impl Container {
         self.follow_again().await;
     }
 
-    /// The connection is gone: the records say why, or the shim is asked again.
+    /// Handles a lost connection: the shim's records explain it, or else the daemon connects again.
     async fn follow_again(self: &Arc<Self>) {
         let deadline = tokio::time::Instant::now() + SILENCE_LIMIT;
         while !self.phase().has_ended() {
@@ -405,7 +403,7 @@ impl Container {
         }
     }
 
-    /// Handles reports and passes requests on until the connection ends.
+    /// Handles reports and forwards requests until the connection closes.
     async fn listen(&self, stream: UnixStream) {
         let (sender, mut requests) = mpsc::channel(REQUESTS_MAX);
         *self.control.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
@@ -434,7 +432,7 @@ impl Container {
         *self.control.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// `false` when the peer does not speak the protocol.
+    /// Returns `false` if the peer does not speak the protocol.
     fn apply_reports(&self, decoder: &mut Decoder) -> bool {
         loop {
             match decoder.next_report() {
@@ -485,7 +483,7 @@ impl Container {
         }
     }
 
-    /// Takes over what a record on disk says; `false` when there is none.
+    /// Applies the exit record on disk. Returns `false` if there is none.
     fn read_exit(&self) -> bool {
         let Some(phase) = read_exit(&self.record, &self.dir, &self.run_dir) else { return false };
         if let Some(at) = read_start(&self.record, &self.dir) {
@@ -499,7 +497,7 @@ impl Container {
         matches!(try_lock(&self.run_dir.join(files::LOCK)), Ok(Some(_)))
     }
 
-    /// The shim is gone or mute: nothing of its container may go on running.
+    /// Called when the shim is gone or unresponsive. It kills all of the container's processes.
     async fn declare_lost(self: &Arc<Self>) {
         tracing::warn!(task.id = %self.record.id, "the container's shim vanished");
         let this = Arc::clone(self);
@@ -519,7 +517,7 @@ impl Container {
         self.advance(Phase::Lost);
     }
 
-    /// Waits until the shim has ended; one that does not is killed. Blocks.
+    /// Waits for the shim to exit, and kills it if it does not. Blocks.
     pub(crate) fn wait_for_shim(&self, limit: Duration) -> Result<(), RuntimeError> {
         if shim_has_ended(&self.run_dir, limit) {
             return Ok(());
@@ -535,12 +533,12 @@ impl Container {
         Err(refused("end the container's shim", "it holds its lock and stays"))
     }
 
-    /// `true` if a process is one of the container's.
+    /// Returns `true` if the process belongs to the container.
     pub(crate) fn has_process(&self, pid: u32) -> bool {
         self.cgroups.processes(&self.record.cgroup).contains(&(pid as i32))
     }
 
-    /// Kills what is in the container's groups and removes them. Blocks.
+    /// Kills all processes in the container's cgroups, and removes the cgroups. Blocks.
     pub(crate) fn kill_group(&self) -> Result<(), RuntimeError> {
         let group = &self.record.cgroup;
         self.cgroups
@@ -550,7 +548,7 @@ impl Container {
     }
 }
 
-/// The requests that hand files over: an empty file is one piece too.
+/// Splits files into requests. An empty file still needs one.
 fn pieces(files: &[MountedDataFile]) -> impl Iterator<Item = Request> {
     files.iter().flat_map(|file| {
         let content = &file.content.0;
@@ -570,26 +568,26 @@ fn pieces(files: &[MountedDataFile]) -> impl Iterator<Item = Request> {
     })
 }
 
-/// Through the directory's descriptor: a socket's path has room for 107 bytes only.
+/// Connects through the directory's descriptor, because a socket's path is limited to 107 bytes.
 async fn connect(run_dir: &Path) -> io::Result<UnixStream> {
     let dir = File::open(run_dir)?;
     let path = format!("/proc/self/fd/{}/{}", dir.as_raw_fd(), files::SOCKET);
     UnixStream::connect(path).await
 }
 
-/// How long a shim may neither answer nor end.
+/// How long a shim may neither respond nor exit.
 const SILENCE_LIMIT: Duration = Duration::from_secs(15);
 
-/// For a connection to be there again.
+/// How long a request waits for the connection to be reopened.
 const REQUEST_LIMIT: Duration = Duration::from_secs(2);
 
 const RECONNECT_PERIOD: Duration = Duration::from_millis(20);
 
-/// Requests on their way to one shim: a stop is two.
+/// How many requests may be queued for one shim. A stop needs two.
 const REQUESTS_MAX: usize = 16;
 
-/// For all processes to stand still.
+/// How long freezing all processes may take.
 const FREEZE_LIMIT: Duration = Duration::from_secs(10);
 
-/// For killed processes to be gone.
+/// How long killed processes may take to disappear.
 const KILL_LIMIT: Duration = Duration::from_secs(20);

@@ -1,8 +1,8 @@
-//! Changes of a container that exists: pause, limits, its name, its `hosts`.
+//! Changes an existing container: pauses it, updates its limits, renames it or rewrites its
+//! `/etc/hosts`.
 //!
-//! Owns: carrying them out, one at a time.
-//! Does not know: what the next run will ask for; its owner keeps that.
-//! Invariant: the effect is there when a call returns.
+//! Changes run one at a time, and have taken effect when the call returns. Remembering them for the
+//! next run is the caller's job.
 
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError};
@@ -30,14 +30,15 @@ impl ContainerRuntime {
         })
     }
 
-    /// Thaws them; a container that is not paused is left alone.
+    /// Resumes a paused container. Does nothing if it is not paused.
     pub fn unpause<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), RuntimeError>> {
         Box::pin(async move {
             self.in_turn("unpause the container", id, |_, container| container.thaw()).await
         })
     }
 
-    /// Gives a running container these limits. One that is not set stays, but that of processes.
+    /// Applies limits to a running container. A limit that is not set keeps its value, except for
+    /// the process limit.
     pub fn update_limits<'a>(
         &'a self,
         id: &'a str,
@@ -73,7 +74,7 @@ impl ContainerRuntime {
         })
     }
 
-    /// Rewrites `/etc/hosts` with these lines after those of the loopback.
+    /// Rewrites `/etc/hosts` with the loopback entries followed by these lines.
     pub fn set_hosts<'a>(
         &'a self,
         id: &'a str,
@@ -94,8 +95,8 @@ impl ContainerRuntime {
         })
     }
 
-    /// Runs blocking work on the container's latest run, which is neither started, prepared anew
-    /// nor removed meanwhile.
+    /// Runs blocking work on the container's latest run, which cannot be started, replaced or
+    /// removed meanwhile.
     pub(crate) async fn in_turn(
         &self,
         step: &'static str,

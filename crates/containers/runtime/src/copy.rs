@@ -1,8 +1,7 @@
-//! Files copied out of containers and into them.
+//! Copies files into and out of containers, for `docker cp`.
 //!
-//! Owns: docker's rules for names, links and owners.
-//! Does not know: the form of an archive.
-//! Invariant: no program of the container is run for it, and no path leads out of its tree.
+//! Names, symlinks and owners follow Docker's rules. No process of the container is involved, and
+//! no path leads outside its file system.
 
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -28,21 +27,20 @@ use tokio::sync::mpsc;
 use crate::ContainerRuntime;
 use crate::container::Container;
 
-/// Metadata of the file, directory or link at a path of a container.
+/// The metadata of a file, directory or symlink in a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PathFacts {
     pub name: String,
     pub size: u64,
-    /// As the kernel says it: kind and permissions.
+    /// The file type and permissions, as in `st_mode`.
     pub mode: u32,
     pub modified: (i64, u32),
-    /// Of a link.
+    /// The target, if it is a symlink.
     pub target: String,
 }
 
 impl ContainerRuntime {
-    /// Returns the metadata of the file at `path`; of a link itself, unless the path ends with a
-    /// slash.
+    /// Returns the metadata of `path`. A symlink is followed only if the path ends with a slash.
     pub fn path_facts<'a>(
         &'a self,
         id: &'a str,
@@ -51,7 +49,7 @@ impl ContainerRuntime {
         Box::pin(async move { Ok(self.find_path(id, path).await?.2) })
     }
 
-    /// An archive of what is at `path`, with what is below it.
+    /// Streams `path` and everything below it as a tar archive.
     pub fn copy_out<'a>(
         &'a self,
         id: &'a str,
@@ -67,8 +65,8 @@ impl ContainerRuntime {
         })
     }
 
-    /// Unpacks an archive into the directory `path`. With `own`, all belongs to the user of the
-    /// container's program, if it names one. A task's container must be running.
+    /// Extracts an archive into the directory `path`. With `own`, the files belong to the
+    /// container's user, if it has one. A task's container must be running.
     pub fn copy_in<'a>(
         &'a self,
         id: &'a str,
@@ -129,7 +127,7 @@ pub(crate) async fn checked(step: &'static str, seen: TreePart) -> Result<TreePa
     .await
 }
 
-/// A path as a user names it.
+/// A path in a container, as the user wrote it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct UserPath {
     /// Directory in which `name` is looked up; links on the way to it are followed.
@@ -203,7 +201,7 @@ fn user(container: &Container, root: &Root) -> io::Result<Option<(u32, u32)>> {
     find_user(root, &launch.user).map(Some)
 }
 
-/// The numbers of a user and its group, by the container's files.
+/// Resolves a user to its UID and GID with the container's passwd and group files.
 pub(crate) fn find_user(root: &Root, user: &str) -> io::Result<(u32, u32)> {
     let text = |path| root.read_text(Path::new(path)).map(Option::unwrap_or_default);
     let user = resolve_user(user, &[], &text("etc/passwd")?, &text("etc/group")?);

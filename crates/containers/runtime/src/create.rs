@@ -1,10 +1,9 @@
-//! Creation of a task's container: everything on disk, nothing running.
+//! Creates a task's container: validates its configuration and writes its directory, without
+//! starting anything.
 //!
-//! Owns: the check of its configuration and the files of its directory.
-//! Does not know: phases and shims.
-//! Invariant: the directory gets its name only when it is complete, so a container is either there
-//! or not. Nothing is synced: after a power cut every container is lost anyway, and a record that
-//! cannot be read counts as none.
+//! The directory gets its final name only when it is complete, so a container either exists or does
+//! not. Nothing is synced, because a task's container is lost after a power cut anyway, and an
+//! unreadable record counts as missing.
 
 use std::cell::RefCell;
 use std::fs;
@@ -35,7 +34,7 @@ use crate::spec::{
 };
 use crate::{Inner, hostfiles, kernel, seccomp};
 
-/// Makes the container unless it is there. Blocks.
+/// Creates the container unless it exists. Blocks.
 pub(crate) fn create(inner: &Arc<Inner>, config: &ContainerConfig) -> Result<(), RuntimeError> {
     check_id(&config.id)?;
     if inner.container(&config.id).is_some() {
@@ -64,7 +63,7 @@ pub(crate) fn create(inner: &Arc<Inner>, config: &ContainerConfig) -> Result<(),
     Ok(())
 }
 
-/// The record of a task's container that holds no layers yet.
+/// Returns the record of a task's container, without its layers.
 pub(crate) fn new_record(
     inner: &Inner,
     config: &ContainerConfig,
@@ -113,7 +112,7 @@ fn build_and_write(
     write_directories(inner, config, record, &launch, &spec)
 }
 
-/// The instructions for the shim of one run.
+/// Builds the shim's instructions for one run.
 pub(crate) fn build(
     inner: &Inner,
     config: &ContainerConfig,
@@ -138,10 +137,10 @@ pub(crate) fn build(
     Ok((launch, resolved.config))
 }
 
-/// Volumes and images of this node, for the mounts of one container.
+/// Provides this node's volumes and images for the mounts of one container.
 struct NodeSources<'a> {
     inner: &'a Inner,
-    /// All that the container holds.
+    /// All layers that the container uses.
     layers: RefCell<Vec<String>>,
 }
 
@@ -187,7 +186,7 @@ pub(crate) fn check_id(id: &str) -> Result<(), RuntimeError> {
     Ok(())
 }
 
-/// Docker's default is the beginning of the id.
+/// Defaults the host name to the start of the ID, as Docker does.
 pub(crate) fn with_hostname(config: &ContainerConfig) -> Result<ContainerConfig, RuntimeError> {
     let mut config = config.clone();
     if config.spec.hostname.is_empty() {
@@ -251,7 +250,7 @@ fn build_launch(
     })
 }
 
-/// The compiled filter for these capabilities, made once.
+/// Returns the path of the compiled filter for these capabilities, and compiles it on first use.
 pub(crate) fn filter(inner: &Inner, capabilities: u64) -> Result<PathBuf, RuntimeError> {
     let mut filters = inner.filters.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(path) = filters.get(&capabilities) {
@@ -267,7 +266,7 @@ fn own_profile(spec: &ContainerSpec) -> Option<&[u8]> {
     Some(&own.seccomp_profile)
 }
 
-/// The filter that a service brings with it.
+/// Compiles a service's own seccomp profile.
 fn own_filter(inner: &Inner, text: &[u8], capabilities: u64) -> Result<PathBuf, RuntimeError> {
     let host =
         seccomp::profile::Host { machine: machine()?, capabilities, kernel: kernel::release() };
@@ -297,7 +296,7 @@ fn keep_filter(inner: &Inner, program: &[seccomp::Instruction]) -> Result<PathBu
     Ok(path)
 }
 
-/// The kernel's limit of one filter.
+/// The kernel's limit for one filter.
 const INSTRUCTIONS_MAX: usize = 4_096;
 
 fn write_directories(
@@ -331,7 +330,7 @@ fn write_directories(
     renamed
 }
 
-/// Makes the place of the container's own layer.
+/// Creates the directories of the container's writable layer.
 pub(crate) fn make_layer(
     dir: &Path,
     config: &ContainerConfig,
@@ -348,7 +347,8 @@ pub(crate) fn make_layer(
     size.map_or(Ok(()), |size| make_space(dir, size, record))
 }
 
-/// A file system of that size for what the container writes. It takes no room of the disk before.
+/// Creates a file system of this size for the container's writes. The file is sparse, so it uses
+/// disk space only as it fills.
 fn make_space(dir: &Path, size: u64, record: &ContainerRecord) -> Result<(), RuntimeError> {
     let path = dir.join(files::SPACE);
     let made = fs::File::create(&path)

@@ -1,8 +1,7 @@
-//! The containers' logs under the names that collectors look for: docker's.
+//! Exposes container logs under Docker's file names, which log collectors look for.
 //!
-//! Owns: the data directory's `docker`.
-//! Does not know: who mounts it; see `spec::dockers`.
-//! Invariant: it holds links only, and can be made anew at any time.
+//! The `docker` directory in the data directory holds only symlinks, so it can be rebuilt at any
+//! time. `spec::docker_paths` mounts it into containers.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,8 +14,8 @@ use types::container_id_of;
 
 use crate::spec::VIEW;
 
-/// `containers/ID/ID-json.log`, which leads to a container's log where `.shoal` beside it is the
-/// folder of containers.
+/// The links `containers/ID/ID-json.log`. Each leads to a container's log once the directory of
+/// containers is mounted at `.shoal`.
 #[derive(Debug)]
 pub(crate) struct DockersView {
     dir: PathBuf,
@@ -27,7 +26,7 @@ impl DockersView {
         Self { dir: data_dir.join(VIEW).join("containers") }
     }
 
-    /// Links to these containers and to no others.
+    /// Creates links for these containers, and removes all others.
     pub(crate) fn renew<'a>(&self, ids: impl Iterator<Item = &'a str>) -> io::Result<()> {
         fs::create_dir_all(self.dir.join(MOUNT))?;
         fs::create_dir_all(self.dir.with_file_name("volumes"))?;
@@ -43,7 +42,7 @@ impl DockersView {
         Ok(())
     }
 
-    /// Nothing of a container depends on it.
+    /// A failure is not an error, because containers do not depend on the links.
     pub(crate) fn add(&self, id: &str) {
         let name = container_id_of(id);
         let (dir, target) = (self.dir.join(&name), Path::new("..").join(MOUNT).join(id));
@@ -62,7 +61,7 @@ impl DockersView {
     }
 }
 
-/// No pattern such as `*/*.log` finds what is below it.
+/// A hidden name, so that patterns such as `*/*.log` do not match the files below it.
 const MOUNT: &str = ".shoal";
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
-//! Events of containers and volumes.
+//! Publishes container and volume events to a single listener.
 //!
-//! Owns: their kinds, and the one listener.
-//! Does not know: docker's names for them.
-//! Invariant: the listener may ask the runtime for facts: no lock that this needs is held.
+//! The listener may query the runtime, because none of the locks that queries need are held while
+//! it runs.
 
 use std::fmt::{self, Debug};
 use std::sync::{Arc, OnceLock};
@@ -14,22 +13,22 @@ use crate::{ContainerFacts, ContainerRuntime};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RuntimeEvent {
-    /// With the facts after the change.
+    /// Carries the container's state after the change.
     Container(Box<ContainerFacts>, ContainerEvent),
     VolumeCreated(String),
     VolumeRemoved(String),
 }
 
-/// A start that fails is no event.
+/// A change to a container. A failed start has no event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ContainerEvent {
     Created,
     Started,
-    /// The kernel has killed a process of the run that ends now.
+    /// The kernel killed a process of the run that is ending because it was out of memory.
     Oom,
     Exited(i32),
     Removed,
-    /// Told when it changes.
+    /// The health status has changed.
     Health(Health),
     ExecExited {
         exec: String,
@@ -38,8 +37,8 @@ pub enum ContainerEvent {
 }
 
 impl ContainerRuntime {
-    /// Sets the listener, which is called before those who wait for a change wake, and must not
-    /// block. Only the first one counts.
+    /// Sets the listener. It is called before waiters wake up, and must not block. Only the first
+    /// call has an effect.
     pub fn on_event(&self, listener: impl Fn(RuntimeEvent) + Send + Sync + 'static) {
         self.inner.events.0.get_or_init(|| Box::new(listener));
     }

@@ -1,8 +1,8 @@
-//! Programs that join a container.
+//! Runs additional processes in a container, for `docker exec`, and attaches to a container's
+//! streams.
 //!
-//! Owns: their configuration, which is the container's but for what was asked for, and their list.
-//! Does not know: who asks. Invariant: a program ends with its container, and what is known of it
-//! goes with the container, too.
+//! An exec process inherits the container's configuration unless the request overrides it. It exits
+//! with the container, and is forgotten when the container is removed.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -29,18 +29,18 @@ use crate::spec::merge_environment;
 use crate::streams::{self, Reader, Writer};
 use crate::{ContainerRuntime, Inner, capability};
 
-/// Program that is to be run in a running container, and its settings.
+/// A command to run in a running container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExecConfig {
     pub args: Vec<String>,
-    /// On top of the container's.
+    /// Added to the container's environment.
     pub env: Vec<String>,
-    /// Empty: the container's.
+    /// If empty, the container's working directory is used.
     pub workdir: String,
     pub user: String,
     pub tty: bool,
     pub stdin: bool,
-    /// Outputs that its client does not want.
+    /// The client does not want this output.
     pub without_stdout: bool,
     pub without_stderr: bool,
     pub privileged: bool,
@@ -50,7 +50,7 @@ pub struct ExecConfig {
     pub detach_keys: String,
 }
 
-/// A program that was asked for.
+/// The configuration and state of an exec instance.
 #[derive(Clone, Debug)]
 pub struct ExecFacts {
     pub id: String,
@@ -63,11 +63,11 @@ pub struct ExecFacts {
 struct Exec {
     container: Arc<Container>,
     config: ExecConfig,
-    /// Once it was started.
+    /// Set once it has been started.
     program: Option<Arc<Container>>,
 }
 
-/// Those that were asked for since the daemon started, the oldest of which are forgotten.
+/// The exec instances created since the daemon started. The oldest are forgotten.
 #[derive(Debug, Default)]
 pub(crate) struct Execs(Mutex<BTreeMap<String, Exec>>);
 
@@ -76,7 +76,7 @@ impl Execs {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Programs of this run that have not ended.
+    /// Returns the exec instances of this run that have not exited.
     pub(crate) fn ids(&self, container: &Container) -> Vec<String> {
         if !container.phase().is_alive() {
             return Vec::new();
@@ -88,14 +88,14 @@ impl Execs {
         self.lock().iter().filter(|(_, exec)| is_open(exec)).map(|(id, _)| id.clone()).collect()
     }
 
-    /// A removed container's programs are no more.
+    /// Forgets the exec instances of a removed container.
     pub(crate) fn forget(&self, container: &str) {
         self.lock().retain(|_, exec| exec.container.record.id != container);
     }
 }
 
 impl ContainerRuntime {
-    /// Keeps a program to be started in a running container.
+    /// Creates an exec instance for a running container, and returns its ID.
     pub fn create_exec(&self, container: &str, config: ExecConfig) -> Result<String, RuntimeError> {
         let container = self.container(container)?;
         joinable(&container)?;
@@ -127,7 +127,7 @@ impl ContainerRuntime {
         Ok(id)
     }
 
-    /// Refuses a user or group that the container does not know.
+    /// Fails if the container does not know the user or group.
     pub fn check_user<'a>(
         &'a self,
         container: &'a str,
@@ -157,8 +157,8 @@ impl ContainerRuntime {
         })
     }
 
-    /// Starts it, attached to its streams when that is wanted. A program that cannot be executed
-    /// has ended with docker's 126 or 127.
+    /// Starts an exec instance, and attaches to its streams if requested. If the command cannot be
+    /// executed, it exits with 126 or 127, as in Docker.
     pub fn start_exec<'a>(
         &'a self,
         id: &'a str,
@@ -187,14 +187,14 @@ impl ContainerRuntime {
         })
     }
 
-    /// The window that a program begins with.
+    /// Sets the terminal size that an exec process starts with.
     pub fn window_of_exec(&self, id: &str, rows: u16, columns: u16) {
         if let Some(exec) = self.inner.execs.lock().get_mut(id) {
             exec.config.window = Some((rows, columns));
         }
     }
 
-    /// Tells a program's terminal how large its window is.
+    /// Resizes the terminal of an exec process.
     pub fn resize_exec<'a>(
         &'a self,
         id: &'a str,
@@ -211,7 +211,7 @@ impl ContainerRuntime {
         })
     }
 
-    /// Attaches to the container's own program.
+    /// Attaches to the container's main process.
     pub fn attach<'a>(
         &'a self,
         id: &'a str,
@@ -233,7 +233,7 @@ impl ContainerRuntime {
     }
 }
 
-/// The pid of a container in which a program can run now.
+/// Returns the PID of a container in which a process can be started now.
 fn joinable(container: &Container) -> Result<u32, RuntimeError> {
     let step = "run a program in the container";
     if container.is_paused() {
@@ -246,7 +246,7 @@ fn no_exec(id: &str) -> RuntimeError {
     RuntimeError::NoContainer { id: format!("exec instance {id}") }
 }
 
-/// Writes down what the shim needs; the program can then be launched as a container is.
+/// Writes the files that the shim needs. The process can then be launched like a container.
 fn prepare(inner: &Arc<Inner>, id: &str, attached: bool) -> Result<Arc<Container>, RuntimeError> {
     let mut execs = inner.execs.lock();
     let exec = execs.get_mut(id).ok_or_else(|| no_exec(id))?;
@@ -328,7 +328,7 @@ fn launch(
     })
 }
 
-/// The container's configuration with another program.
+/// Returns the container's configuration with the exec command in place of its own.
 fn joining(mut config: Config, wanted: &ExecConfig) -> Result<Config, RuntimeError> {
     let process = &mut config.process;
     process.args.clone_from(&wanted.args);
@@ -353,7 +353,7 @@ fn joining(mut config: Config, wanted: &ExecConfig) -> Result<Config, RuntimeErr
     Ok(config)
 }
 
-/// Its files are of no use once it has ended.
+/// Removes the files of an exec process after it has exited.
 async fn clean_up(program: Arc<Container>) {
     program.wait_for(Phase::has_ended).await;
     let removed = blocking("clean up after a program", move || {
@@ -365,9 +365,9 @@ async fn clean_up(program: Arc<Container>) {
     let _ = removed.await;
 }
 
-/// From the spawn of the shim to the executed program.
+/// From spawning the shim until the command has been executed.
 const START_LIMIT: Duration = Duration::from_secs(50);
 const SHIM_END_LIMIT: Duration = Duration::from_secs(30);
 
-/// Programs of a node that are kept in mind.
+/// How many exec instances a node remembers.
 const EXECS_MAX: usize = 10_000;

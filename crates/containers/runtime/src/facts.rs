@@ -16,7 +16,7 @@ use crate::cdi::Devices;
 use crate::container::Container;
 use crate::{ContainerRuntime, Inner};
 
-/// Details of a container that only people need; absent in records of the first release.
+/// Details that are only shown to users. Records of the first release lack them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct DisplayFacts {
@@ -31,12 +31,12 @@ impl DisplayFacts {
     }
 }
 
-/// One container.
+/// The description and current state of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContainerFacts {
     pub id: String,
     pub name: String,
-    /// As it was asked for; empty of one that an older release made.
+    /// The image as it was requested. Empty if an older release created the container.
     pub image: String,
     pub image_id: String,
     /// The whole command line.
@@ -45,28 +45,28 @@ pub struct ContainerFacts {
     pub created: Timestamp,
     pub state: ContainerState,
     pub tty: bool,
-    /// The last checks of its health, oldest first.
+    /// The latest health check results, oldest first.
     pub checks: Vec<HealthReport>,
-    /// No task made it.
+    /// The container does not belong to a task.
     pub standalone: bool,
     /// The run of a standalone container that `state` is about; zero before the first is prepared.
     pub run: u64,
     /// Start of that run, also once it has ended.
     pub started_at: Option<Timestamp>,
     pub paused: bool,
-    /// Programs that were asked for in it and have not ended.
+    /// The exec instances that have not exited.
     pub exec_ids: Vec<String>,
     /// Directory with its `hosts`, `hostname` and `resolv.conf`.
     pub dir: PathBuf,
     pub log_path: PathBuf,
 }
 
-/// Something that a container sees besides its image.
+/// A bind mount, volume or tmpfs of a container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MountFacts {
     /// `bind`, `volume` or `tmpfs`.
     pub kind: &'static str,
-    /// Of a volume.
+    /// The name, if it is a volume.
     pub name: String,
     pub source: String,
     pub target: String,
@@ -100,7 +100,7 @@ impl Inner {
 }
 
 impl ContainerRuntime {
-    /// Every container of this daemon instance.
+    /// Lists all containers of this daemon.
     #[must_use]
     pub fn containers(&self) -> Vec<ContainerFacts> {
         self.inner.all_containers().iter().map(|container| self.inner.facts(container)).collect()
@@ -111,13 +111,13 @@ impl ContainerRuntime {
         self.inner.container(id).map(|container| self.inner.facts(&container))
     }
 
-    /// The kernel's name for this boot of the machine.
+    /// Returns the kernel's ID for the current boot.
     #[must_use]
     pub fn boot_id(&self) -> &str {
         &self.inner.boot_id
     }
 
-    /// The OCI configuration that a container runs with, as JSON.
+    /// Returns the OCI configuration that a container runs with, as JSON.
     pub fn configuration<'a>(
         &'a self,
         id: &'a str,
@@ -133,8 +133,7 @@ impl ContainerRuntime {
         })
     }
 
-    /// Returns the mounts that the container sees besides its image and the files that every
-    /// container has.
+    /// Returns a container's mounts, except for those that every container has.
     pub fn mounts<'a>(
         &'a self,
         id: &'a str,
@@ -174,7 +173,7 @@ impl ContainerRuntime {
         })
     }
 
-    /// Names of devices that drivers describe on this node.
+    /// Returns the names of this node's CDI devices.
     pub fn devices(&self) -> BoxFuture<'_, Vec<String>> {
         Box::pin(async move {
             let dirs = self.inner.options.cdi_dirs.clone();
@@ -182,8 +181,8 @@ impl ContainerRuntime {
         })
     }
 
-    /// Sends a signal to the container's program, which goes on if it was paused. One that does
-    /// not run is left alone.
+    /// Sends a signal to the container's main process, and resumes it if it is paused. Does nothing
+    /// if it is not running.
     pub fn signal<'a>(
         &'a self,
         id: &'a str,

@@ -1,8 +1,6 @@
-//! Limits and confinements that this machine offers.
+//! Detects which resource limits and security features this host supports.
 //!
-//! Owns: finding them out, once.
-//! Does not know: what a container asks for.
-//! Invariant: nothing stays of the group that is made to look at.
+//! Detection runs once. It uses a temporary cgroup, which is removed again.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +12,7 @@ use crate::{ContainerRuntime, Inner};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostFeatures {
-    /// Pure cgroup v2.
+    /// The host uses only cgroup v2.
     pub unified: bool,
     pub swap_limit: bool,
     pub swappiness: bool,

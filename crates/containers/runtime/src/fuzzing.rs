@@ -5,14 +5,14 @@
 use crate::seccomp::Machine;
 use crate::seccomp::profile::{Host, compile};
 
-/// Bytes as a vendor's file about devices.
+/// Parses the bytes as a CDI file.
 pub fn cdi_file(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
         drop(crate::cdi::parse(text));
     }
 }
 
-/// Bytes as a filter of system calls that a user wrote.
+/// Compiles the bytes as a seccomp profile.
 pub fn seccomp_profile(bytes: &[u8]) {
     for machine in [Machine::X86_64, Machine::Aarch64] {
         let host = Host { machine, capabilities: 0, kernel: (6, 1) };

@@ -1,9 +1,7 @@
-//! Files of the host that a container gets its own version of.
+//! Writes a container's `hosts`, `hostname` and `resolv.conf`.
 //!
-//! Owns: `hosts`, `hostname` and `resolv.conf` of a container.
-//! Does not know: where they are bound.
-//! Invariant: no name server in a container's `resolv.conf` is a loopback address, which would be
-//! the container's own; unless the container has the host's network.
+//! Unless the container uses the host's network, its `resolv.conf` never lists a loopback address,
+//! because that would be the container's own.
 
 use std::fs;
 use std::io::{self, Write};
@@ -31,7 +29,7 @@ pub(crate) fn write_all(dir: &Path, config: &ContainerConfig, domain: &str) -> i
     write_hosts(dir, netns, &config.hosts, &spec.hostname, domain)
 }
 
-/// Writes `hosts`. On the host's network it begins with the host's own, as docker's does (moby,
+/// Writes `hosts`. On the host's network it starts with the host's entries, as in Docker (moby,
 /// `daemon/container_operations_unix.go`, `buildSandboxPlatformOptions`).
 pub(crate) fn write_hosts(
     dir: &Path,
@@ -53,7 +51,7 @@ pub(crate) fn write_hosts(
     write_in_place(&dir.join("hosts"), &text)
 }
 
-/// Keeps the file, which containers have mounted, and never shows it empty.
+/// Keeps the inode, which containers have mounted, and never leaves the file empty.
 fn write_in_place(path: &Path, text: &str) -> io::Result<()> {
     let mut file = fs::OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
     file.write_all(text.as_bytes())?;
@@ -63,14 +61,14 @@ fn write_in_place(path: &Path, text: &str) -> io::Result<()> {
     file.set_permissions(fs::Permissions::from_mode(0o644))
 }
 
-/// `true` if a network namespace is the daemon's own.
+/// Returns `true` if a network namespace is the daemon's own.
 fn is_hosts_network(netns: &Path) -> bool {
     let identity = |path: &Path| fs::metadata(path).map(|meta| (meta.dev(), meta.ino())).ok();
     let host = identity(Path::new("/proc/self/ns/net"));
     host.is_some() && identity(netns) == host
 }
 
-/// Adds what the service asks for, and the container's name unless the host knows it.
+/// Adds the service's entries, and the container's name unless the host already lists it.
 fn with_lines(mut hosts: String, lines: &[(IpAddr, String)], hostname: &str) -> String {
     let is_known = hosts.lines().any(|line| {
         let names = line.split('#').next().unwrap_or_default().split_whitespace().skip(1);
@@ -85,7 +83,8 @@ fn with_lines(mut hosts: String, lines: &[(IpAddr, String)], hostname: &str) -> 
     hosts
 }
 
-/// `/etc/hosts` of a container with these lines. Its own full name is there in short, too.
+/// Returns a container's `/etc/hosts` with these lines. It also lists the short form of the
+/// container's own name.
 fn hosts(lines: &[(IpAddr, String)], hostname: &str) -> String {
     let mut text = String::from(
         "127.0.0.1\tlocalhost\n\
@@ -107,8 +106,8 @@ fn hosts(lines: &[(IpAddr, String)], hostname: &str) -> String {
     text
 }
 
-/// The host's `resolv.conf` for a container. Where only a resolver of the host's own stands in it,
-/// systemd-resolved's real servers are taken instead.
+/// Returns the host's `resolv.conf`, adapted for a container. If it lists only a local resolver,
+/// systemd-resolved's upstream servers are used instead.
 fn resolv_conf() -> String {
     let read = |path| std::fs::read_to_string(Path::new(path)).unwrap_or_default();
     let host = read("/etc/resolv.conf");

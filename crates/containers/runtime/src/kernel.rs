@@ -1,20 +1,19 @@
-//! What containers need of the kernel, and not every one has.
+//! Detects optional kernel features that containers use.
 //!
-//! Owns: finding out whether it is there. Does not know: containers.
-//! Invariant: a kernel that may have it is not refused.
+//! If the answer is unclear, the feature is assumed to be there.
 
 use std::io;
 use std::sync::OnceLock;
 
-/// Version and patch level, such as 6 and 1.
+/// Returns the kernel's major and minor version, such as 6 and 1.
 pub(crate) fn release() -> (u32, u32) {
     let text = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let mut parts = text.split(|c: char| !c.is_ascii_digit()).map(|part| part.parse().unwrap_or(0));
     (parts.next().unwrap_or(0), parts.next().unwrap_or(0))
 }
 
-/// `true` if the kernel can make a mount read-only with all mounts below it: `mount_setattr`, since
-/// Linux 5.12.
+/// Returns `true` if the kernel can make a mount read-only together with its submounts. That needs
+/// `mount_setattr`, from Linux 5.12.
 pub(crate) fn protects_mounts_below() -> bool {
     static FOUND: OnceLock<bool> = OnceLock::new();
     *FOUND.get_or_init(|| {

@@ -87,35 +87,36 @@ pub use crate::volume::VolumeWriters;
 /// The socket of the node's API, in the run directory.
 pub const API_SOCKET: &str = "shoal.sock";
 
-/// Settings that a container runtime is opened with.
+/// The settings for opening a container runtime.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Outlives a reboot; locked by the daemon, not here.
+    /// Survives a reboot. The daemon locks it.
     pub data_dir: PathBuf,
-    /// Gone after a reboot.
+    /// Does not survive a reboot.
     pub run_dir: PathBuf,
-    /// Names this daemon among those of one machine: letters, digits and `-`, at most 32.
+    /// Distinguishes this daemon from others on the host. At most 32 letters, digits and hyphens.
     pub instance_id: String,
     /// The binary whose `main` calls [`shim::run_if_shim`] first.
     pub binary: PathBuf,
-    /// Group below which all groups are made, `/shoal` unless configured otherwise.
+    /// The parent of all cgroups that are created, by default `/shoal`.
     pub cgroup_parent: PathBuf,
-    /// Registries (`host` or `host:port`) that are spoken to without TLS. Loopback ones always are.
+    /// Registries (`host` or `host:port`) that may be reached without verified TLS, in addition to
+    /// those on loopback.
     pub insecure_registries: Vec<String>,
-    /// Copies of docker.io, asked before it: `https://host[:port]`.
+    /// Mirrors of docker.io, as `https://host[:port]`. They are tried before docker.io.
     pub registry_mirrors: Vec<String>,
-    /// Folders where drivers describe devices with a name; later ones count more.
+    /// The directories with CDI files. Later ones take precedence.
     pub cdi_dirs: Vec<PathBuf>,
 }
 
 impl Options {
-    /// Group of everything that this daemon runs.
+    /// Returns the cgroup that contains everything that this daemon runs.
     fn instance_group(&self) -> PathBuf {
         Path::new("/").join(&self.cgroup_parent).join(&self.instance_id)
     }
 }
 
-/// The containers and images of one node. Clones share everything.
+/// The containers of one node. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct ContainerRuntime {
     inner: Arc<Inner>,
@@ -134,7 +135,7 @@ struct Inner {
     features: OnceLock<HostFeatures>,
     view: DockersView,
     containers: Arc<ContainerTable>,
-    /// Compiled filters by capabilities.
+    /// The paths of compiled filters, by capability set.
     filters: Mutex<BTreeMap<u64, PathBuf>>,
 }
 
@@ -164,10 +165,9 @@ impl ImageUsers for ContainerTable {
 }
 
 impl ContainerRuntime {
-    /// Opens the directories and adopts what an earlier daemon left running. Containers whose shim
-    /// vanished, or that ran before a reboot, are `Lost`; none of their processes is left.
-    ///
-    /// Must be called inside a tokio runtime.
+    /// Opens the directories, and adopts the containers that an earlier daemon left running. A
+    /// container whose shim has vanished, or that ran before a reboot, becomes `Lost`, and its
+    /// processes are killed. This must be called inside a tokio runtime.
     pub fn open(options: Options) -> BoxFuture<'static, Result<Self, RuntimeError>> {
         Box::pin(async move {
             check_instance_id(&options.instance_id)?;
@@ -199,8 +199,9 @@ impl ContainerRuntime {
         })
     }
 
-    /// Removes this instance's control groups when there is no container; the next one makes them
-    /// anew. Answers whether nothing of them is left. Must not be called while one is created.
+    /// Removes this instance's cgroups if there are no containers, and returns whether they are
+    /// gone. The next container creates them again. This must not be called while a container is
+    /// being created.
     pub fn release_groups(&self) -> BoxFuture<'_, Result<bool, RuntimeError>> {
         Box::pin(async move {
             let inner = Arc::clone(&self.inner);
@@ -280,8 +281,8 @@ impl Inner {
         })
     }
 
-    /// Reads every container's record; directories without a readable one are leftovers of a
-    /// creation that did not finish.
+    /// Reads the record of every container. A directory without a readable record is left over from
+    /// an interrupted creation.
     fn find_containers(self: &Arc<Self>) -> Result<Vec<Arc<Container>>, RuntimeError> {
         let dir = self.options.data_dir.join(CONTAINERS_DIR);
         let entries = fs::read_dir(&dir).map_err(io_failed("read the containers", &dir))?;
@@ -304,7 +305,7 @@ impl Inner {
         Ok(found)
     }
 
-    /// Innermost first. The parent of all may be another daemon's too: then it stays.
+    /// Removes the cgroups from the inside out. The top one stays if another daemon uses it too.
     fn release_groups(&self) -> bool {
         if self.has_containers() {
             return false;
@@ -318,8 +319,8 @@ impl Inner {
         released
     }
 
-    /// Ends and removes what has no record: a removal that was cut short, or a data directory that
-    /// somebody emptied. Only groups and directories of this instance are looked at.
+    /// Kills and removes containers that have no record, after an interrupted removal or an emptied
+    /// data directory. It looks only at this instance's cgroups and directories.
     fn sweep_orphans(&self) {
         let options = &self.options;
         let group = options.instance_group();
@@ -357,7 +358,7 @@ impl Inner {
         )
     }
 
-    /// Makes a container known whose directory has just got its name.
+    /// Registers a container whose directory has just been given its final name.
     fn add(self: &Arc<Self>, record: ContainerRecord) {
         self.view.add(&record.id);
         self.insert(Container::new(self, record, Phase::Created)).tell(ContainerEvent::Created);
@@ -372,7 +373,7 @@ impl Inner {
         self.container(id).ok_or_else(|| RuntimeError::NoContainer { id: id.to_owned() })
     }
 
-    /// The container's latest run, which stays the latest while the guard is held.
+    /// Returns the container's latest run, which stays the latest while the guard is held.
     async fn take_turn(
         &self,
         id: &str,
@@ -381,7 +382,7 @@ impl Inner {
         Ok((self.existing(id)?, turn))
     }
 
-    /// The container's latest run. None is started while the guard is held.
+    /// Returns the container's latest run. No run starts while the guard is held.
     async fn lock_layer(
         &self,
         id: &str,
@@ -397,7 +398,7 @@ impl Inner {
         Ok((self.existing(id)?, lock))
     }
 
-    /// Makes the list of containers outlive a power cut.
+    /// Syncs the directory of containers to disk.
     fn sync_containers(&self) -> Result<(), RuntimeError> {
         let dir = self.options.data_dir.join(CONTAINERS_DIR);
         let synced = fs::File::open(&dir).and_then(|dir| dir.sync_all());
@@ -429,8 +430,8 @@ impl Inner {
         self.options.run_dir.join(CONTAINERS_DIR).join(id)
     }
 
-    /// Releases the volumes of a removed container: its own are removed with it, and others are
-    /// unmounted when no container uses them any more.
+    /// Releases the volumes of a removed container. Its anonymous volumes are removed, and the
+    /// others are unmounted unless another container uses them.
     fn release_volumes(&self, record: &ContainerRecord) {
         for name in &record.own_volumes {
             if let Err(error) = self.volumes.remove_blocking(name, Permit::named_by_user()) {
@@ -442,7 +443,7 @@ impl Inner {
         }
     }
 
-    /// A container that has the volume.
+    /// Returns the ID of a container that uses the volume.
     fn user_of_volume(&self, volume: &str) -> Option<String> {
         let all = self.all_containers();
         let has = |container: &&Arc<Container>| {
@@ -465,17 +466,17 @@ fn check_instance_id(id: &str) -> Result<(), RuntimeError> {
 }
 
 const CONTAINERS_DIR: &str = "containers";
-/// For the shims that are starting a container just now.
+/// How long to wait for a shim that is just starting its container.
 const ADOPTION_LIMIT: Duration = Duration::from_secs(5);
 
-/// For processes without a record to be gone.
+/// How long to wait for the processes of an orphaned container to exit.
 const ORPHAN_LIMIT: Duration = Duration::from_secs(10);
 
-/// For the last shim to be out of its group.
+/// How long to wait for the last shim to leave its cgroup.
 const RELEASE_LIMIT: Duration = Duration::from_secs(2);
 const RELEASE_PERIOD: Duration = Duration::from_millis(5);
 
 const FILTERS_DIR: &str = "seccomp";
 
-/// For a copy into a container, or a commit of it, to end.
+/// How long to wait for a copy into a container, or a commit of it, to finish.
 const COPY_LIMIT: Duration = Duration::from_secs(600);

@@ -1,7 +1,7 @@
-//! Whether something listens in a container's network.
+//! Waits until a container listens on given TCP ports.
 //!
-//! Owns: reading the kernel's tables of TCP sockets. Does not know: why it is asked.
-//! Invariant: only listeners are read, however many connections there are.
+//! It polls the kernel's socket tables, and reads only the listening sockets, however many
+//! connections there are.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -13,13 +13,14 @@ use tokio::time::sleep;
 
 use crate::container::{Container, Phase};
 
-/// Between two looks, at first and at last.
+/// The polling period grows from this to the maximum.
 const PERIOD_FLOOR: Duration = Duration::from_millis(2);
 const PERIOD_CAP: Duration = Duration::from_millis(100);
 /// `TCP_LISTEN` of the kernel's `tcp_states.h`, as the tables print it.
 const LISTEN: &str = "0A";
 
-/// Returns once something listens on all these ports; never while the container does not run.
+/// Returns once all of these ports have a listener. It does not return while the container is not
+/// running.
 pub(crate) async fn listens(container: &Container, ports: &[u16]) {
     let wanted: BTreeSet<u16> = ports.iter().copied().collect();
     let mut period = PERIOD_FLOOR;
@@ -34,7 +35,7 @@ pub(crate) async fn listens(container: &Container, ports: &[u16]) {
     std::future::pending().await
 }
 
-/// A process that is gone listens nowhere.
+/// Returns nothing if the process is gone.
 fn listeners(pid: u32) -> BTreeSet<u16> {
     let mut found = BTreeSet::new();
     for table in ["tcp", "tcp6"] {
@@ -45,7 +46,7 @@ fn listeners(pid: u32) -> BTreeSet<u16> {
     found
 }
 
-/// The kernel prints a title, all listeners, then the connections (`tcp_seq_next` in
+/// The kernel prints a header, then all listeners, then the connections (`tcp_seq_next` in
 /// `net/ipv4/tcp_ipv4.c`).
 fn ports_of(table: impl BufRead) -> impl Iterator<Item = u16> {
     table.lines().skip(1).map_while(io::Result::ok).map_while(|line| {

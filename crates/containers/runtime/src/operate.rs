@@ -18,7 +18,7 @@ use crate::events::ContainerEvent;
 use crate::log_driver;
 use crate::streams::{self, Reader, Writer};
 
-/// Returns once the program has been executed, with clients that miss none of its output.
+/// Returns once the container's process has been executed. The `clients` miss none of its output.
 pub(crate) async fn start(
     inner: &Arc<Inner>,
     id: &str,
@@ -77,7 +77,7 @@ fn shim_words(container: &Container) -> String {
     last.map_or_else(|| "the shim ended without a word".to_owned(), |line| line.trim().to_owned())
 }
 
-/// Signal, grace, kill.
+/// Sends the stop signal, and kills the container after the grace period.
 pub(crate) async fn stop(container: &Arc<Container>, grace: Millis) -> Result<(), RuntimeError> {
     // Not held through the grace, which may have no end.
     let turn = container.shared.turn.lock().await;
@@ -94,7 +94,7 @@ pub(crate) async fn stop(container: &Arc<Container>, grace: Millis) -> Result<()
     kill(container).await
 }
 
-/// Kills everything; returns when the end is known.
+/// Kills all of the container's processes, and returns once its exit is known.
 pub(crate) async fn kill(container: &Arc<Container>) -> Result<(), RuntimeError> {
     container.request(Request::KillAll).await;
     container.thaw()?;
@@ -111,7 +111,7 @@ pub(crate) async fn kill(container: &Arc<Container>) -> Result<(), RuntimeError>
         .map_err(|_| refused("kill the container", "its shim does not report the end"))
 }
 
-/// Nothing is left afterwards.
+/// Kills the container and removes everything that belongs to it.
 pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeError> {
     let Ok((container, turn)) = inner.take_turn(id).await else { return Ok(()) };
     if container.phase() != Phase::Created {
@@ -145,18 +145,18 @@ pub(crate) async fn remove(inner: &Arc<Inner>, id: &str) -> Result<(), RuntimeEr
     Ok(())
 }
 
-/// From the spawn of the shim to the executed program.
+/// From spawning the shim until the process has been executed.
 const START_LIMIT: Duration = Duration::from_secs(50);
 
-/// A shim kills within milliseconds unless it or the machine is in trouble.
+/// A healthy shim kills its container within milliseconds.
 const SHIM_KILL_LIMIT: Duration = Duration::from_secs(10);
 const KILL_LIMIT: Duration = Duration::from_secs(30);
 
-/// After its report a shim removes the groups and ends.
+/// How long a shim may take to remove the cgroups and exit after its last report.
 pub(crate) const SHIM_END_LIMIT: Duration = Duration::from_secs(15);
 
-/// For the receiver of a log driver to take the last lines of a container that is removed.
+/// How long a removal waits for the log driver to deliver the container's last lines.
 const FORWARD_LIMIT: Duration = Duration::from_secs(2);
 
-/// Clients that are attached from the start: half of the connections that a shim takes.
+/// How many clients may attach at the start: half of the connections that a shim accepts.
 const CLIENTS_MAX: usize = 64;

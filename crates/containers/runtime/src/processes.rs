@@ -1,7 +1,7 @@
-//! The processes of a container, as `ps` shows them.
+//! Lists a container's processes in the format of `ps`, for `docker top`.
 //!
-//! Owns: the columns, read from `/proc`. Does not know: who asks.
-//! Invariant: no program is run for it; what ended while it was read is left out.
+//! The columns are read from `/proc`, without running any program. A process that exits meanwhile
+//! is left out.
 
 use std::fs;
 use std::path::Path;
@@ -14,14 +14,14 @@ use interfaces::runtime_errors::{blocking, invalid};
 
 use crate::ContainerRuntime;
 
-/// Titles, and a row a process.
+/// The column titles, and one row per process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Processes {
     pub titles: Vec<String>,
     pub rows: Vec<Vec<String>>,
 }
 
-/// The name in `-o`, the title, and what stands there.
+/// A column's name for `-o`, its title, and the function that formats its value.
 type Column = (&'static str, &'static str, fn(&Process, &Moment) -> String);
 
 const COLUMNS: &[Column] = &[
@@ -54,7 +54,7 @@ const FULL: &str = "user,pid,ppid,c,stime,tty,time,cmd";
 const OF_BSD: &str = "user,pid,pcpu,pmem,vsz,rss,tty,stat,start,time,command";
 
 impl ContainerRuntime {
-    /// With the arguments that `docker top` takes for `ps`; none are `-ef`.
+    /// `options` are the `ps` arguments of `docker top`. The default is `-ef`.
     pub fn processes<'a>(
         &'a self,
         id: &'a str,
@@ -84,7 +84,7 @@ impl ContainerRuntime {
     }
 }
 
-/// `-ef`, `aux` and `-o NAME,…` in their usual spellings.
+/// Understands `-ef`, `aux` and `-o NAME,…` in their usual spellings.
 fn columns(options: &str) -> Result<Vec<&'static Column>, RuntimeError> {
     let (mut list, mut words) = (String::new(), options.split_whitespace());
     while let Some(word) = words.next() {
@@ -153,7 +153,7 @@ struct Process {
     terminal: u64,
     nice: i64,
     threads: u64,
-    /// Of its own and of its system calls, in hundredths of a second.
+    /// User and system time, in hundredths of a second.
     ticks: u64,
     /// In the same, after the machine's start.
     began: u64,
@@ -171,7 +171,7 @@ impl Process {
         Some(Self { pid, uid, ..Self::parse(&stat, &command)? })
     }
 
-    /// proc_pid_stat(5): the name is in brackets and may hold any character.
+    /// In proc_pid_stat(5), the name is in parentheses and may contain any character.
     fn parse(stat: &str, command: &[u8]) -> Option<Self> {
         let (before, after) = stat.rsplit_once(')')?;
         let name = before.split_once('(')?.1.to_owned();
@@ -199,7 +199,7 @@ impl Process {
         now.uptime.saturating_sub(self.began / TICKS)
     }
 
-    /// Of one processor, over its whole life.
+    /// Returns the share of one CPU, averaged over the process's lifetime.
     fn share(&self, now: &Moment) -> f64 {
         100.0 * (self.ticks as f64 / TICKS as f64) / self.age(now).max(1) as f64
     }
@@ -213,11 +213,11 @@ impl Process {
     }
 }
 
-/// Clock, uptime and memory of the machine at one moment, which the columns of all processes need.
+/// The host's clock, uptime and memory, read once for all rows.
 #[derive(Clone, Copy, Debug, Default)]
 struct Moment {
     at_ms: u64,
-    /// Seconds since the machine's start.
+    /// The seconds since boot.
     uptime: u64,
     memory_kb: u64,
 }
@@ -231,7 +231,7 @@ impl Moment {
     }
 }
 
-/// Names are the host's, as with docker.
+/// Uses the host's user names, as Docker does.
 fn user(uid: u32) -> String {
     let passwd = fs::read_to_string("/etc/passwd").unwrap_or_default();
     let name = passwd.lines().find_map(|line| {
@@ -242,7 +242,7 @@ fn user(uid: u32) -> String {
     name.unwrap_or_else(|| uid.to_string())
 }
 
-/// The number holds the device as the kernel encodes it.
+/// `number` is a device number in the kernel's encoding.
 fn terminal(number: u64) -> String {
     let (major, minor) = ((number >> 8) & 0xfff, (number & 0xff) | ((number >> 12) & 0xfff00));
     match major {
@@ -252,7 +252,7 @@ fn terminal(number: u64) -> String {
     }
 }
 
-/// `[[DD-]hh:]mm:ss`, always with hours unless it may be `short`.
+/// Formats `[[DD-]hh:]mm:ss`. The hours are left out only if `short` is set.
 fn clock(seconds: u64, short: bool) -> String {
     let (days, hours) = (seconds / 86_400, seconds / 3_600 % 24);
     let rest = format!("{:02}:{:02}", seconds / 60 % 60, seconds % 60);
@@ -264,7 +264,7 @@ fn clock(seconds: u64, short: bool) -> String {
 }
 
 const TICKS: u64 = 100;
-/// Of x86-64, and of 64-bit ARM as distributions build it.
+/// The page size on x86-64, and on arm64 as distributions build it.
 const PAGE_KB: u64 = 4;
 
 #[cfg(test)]

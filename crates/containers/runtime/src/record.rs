@@ -1,9 +1,8 @@
-//! The daemon's record of a container.
+//! Defines the record that the daemon stores for each container.
 //!
-//! Owns: its formats: 1 for a task's container, 2 for a standalone one.
-//! Does not know: phases and shims.
-//! Invariant: every field of format 1 stays, with its type. An older release refuses to start at a
-//! later format, but deletes a container whose record it cannot parse.
+//! Format 1 is a task's container, and format 2 a standalone one. Every field of format 1 must
+//! stay, with its type: an older release refuses to start if it sees a later format, but deletes a
+//! container whose record it cannot parse.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +16,7 @@ use types::LogDriver;
 
 use crate::facts::DisplayFacts;
 
-/// Record that the daemon must keep of a container.
+/// What the daemon stores about a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ContainerRecord {
     pub(crate) format: u32,
@@ -75,7 +74,7 @@ pub(crate) struct Standalone {
 }
 
 impl ContainerRecord {
-    /// Reads the record in a container's directory. `None`: the directory is a leftover.
+    /// Reads the record in a container's directory. `None` means that the directory is a leftover.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, RuntimeError> {
         let (step, path) = ("read the containers", dir.join(RECORD));
         let bytes = match fs::read(&path) {
@@ -104,7 +103,7 @@ impl ContainerRecord {
         self.save_file(&dir.join(RECORD), &bytes)
     }
 
-    /// Replaces a file of the container atomically, synced if the container outlives a reboot.
+    /// Replaces one of the container's files atomically, and syncs it if the container is durable.
     pub(crate) fn save_file(&self, path: &Path, bytes: &[u8]) -> Result<(), RuntimeError> {
         let write = if self.is_durable() { safefs::write_atomic } else { safefs::write_volatile };
         write(path, bytes).map_err(io_failed("write the container's files", path))
@@ -130,9 +129,9 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// File with the record, in the container's directory.
+/// The record's file in the container's directory.
 pub(crate) const RECORD: &str = "container.json";
-/// File beside it with the bytes that the owner of a standalone container keeps there.
+/// The file with the opaque settings of a standalone container.
 pub(crate) const SETTINGS: &str = "settings";
 pub(crate) const STANDALONE_FORMAT: u32 = 2;
 
@@ -170,7 +169,7 @@ mod tests {
         assert_eq!(serde_json::to_string(&record).unwrap(), text);
     }
 
-    /// As the first release with standalone containers wrote it. Never change the text.
+    /// A record as the first release with standalone containers wrote it. Never change this text.
     const FORMAT_2: &str = concat!(
         r#"{"format":2,"id":"c1","name":"web","image_id":"sha256:11","layers":["sha256:22"],"#,
         r#""stop_signal":15,"cgroup":"/shoal/i0/c1","boot_id":"b0","created_at_ms":1767225600000,"#,

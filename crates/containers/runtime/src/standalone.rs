@@ -1,8 +1,8 @@
-//! Containers that no task made: made once, and armed for each run.
+//! Creates standalone containers, and prepares each of their runs.
 //!
-//! Owns: their configuration, and the file that their owner keeps with them.
-//! Does not know: docker's requests, restart policies, networks.
-//! Invariant: a run needs nothing of its images but the layers that the record holds.
+//! A standalone container is created once and can be started many times. A run needs only the
+//! layers in the container's record, so it works even after the image has been removed. The
+//! `standalone` crate stores its own settings here as opaque bytes.
 
 mod arm;
 mod make;
@@ -23,36 +23,36 @@ use crate::record::{SETTINGS, Standalone};
 use crate::spec::{Program, Sources, resolve_program};
 use crate::{Attach, ContainerRuntime, Inner, Limits, Reader, Volume, Writer, operate};
 
-/// Everything needed to make a standalone container, or to prepare one of its runs.
+/// Everything needed to create a standalone container, or to prepare one of its runs.
 #[derive(Clone, Debug, Default)]
 pub struct StandaloneConfig {
     /// Merged with the image's configuration: `spec.image` is the image's id, `spec.command` the
     /// whole command line, and every volume has a name. `limits` counts instead of its resources.
     /// The modes of PID and IPC may be `container:ID`, that of IPC also `shareable`.
     pub container: ContainerConfig,
-    /// The image as it was asked for.
+    /// The image as it was requested.
     pub image_name: String,
     pub limits: Limits,
     pub domainname: String,
     pub annotations: Labels,
-    /// Empty: the daemon's.
+    /// If empty, the daemon's cgroup parent is used.
     pub cgroup_parent: String,
     pub private_cgroup_namespace: bool,
-    /// `None`: the defaults.
+    /// `None` selects the defaults.
     pub masked_paths: Option<Vec<String>>,
     pub readonly_paths: Option<Vec<String>>,
     /// Rows and columns of its terminal.
     pub console_size: Option<(u16, u16)>,
-    /// The standard input is closed when that of an attached client ends.
+    /// Close the container's stdin when an attached client closes its own.
     pub stdin_once: bool,
     /// The container whose network namespace, `hosts`, `hostname` and `resolv.conf` it shares.
     pub network_of: Option<String>,
-    /// It outlives a reboot; else nothing of it is synced.
+    /// The container survives a reboot. Otherwise none of its files are synced.
     pub durable: bool,
 }
 
 impl ContainerRuntime {
-    /// Makes the container with its layer and `settings`, all or nothing, and fills its empty
+    /// Atomically creates the container with its writable layer and `settings`, and fills its empty
     /// volumes from the image.
     pub fn make<'a>(
         &'a self,
@@ -87,8 +87,8 @@ impl ContainerRuntime {
         })
     }
 
-    /// Ids and settings of all standalone containers. After a power cut the settings of one that
-    /// is not durable may be empty or cut short.
+    /// Returns the ID and settings of every standalone container. After a power cut, the settings
+    /// of one that is not durable may be empty or truncated.
     pub fn standalone_settings(
         &self,
     ) -> BoxFuture<'_, Result<Vec<(String, Vec<u8>)>, RuntimeError>> {
@@ -110,8 +110,8 @@ impl ContainerRuntime {
         })
     }
 
-    /// Prepares a run, counted from 1, of a container that does not run; it is `Created` then.
-    /// A run whose program was never executed may be prepared again.
+    /// Prepares a run of a stopped container, which then is `Created`. Runs are counted from 1. A
+    /// run whose process was never executed may be prepared again.
     pub fn arm<'a>(
         &'a self,
         config: &'a StandaloneConfig,
@@ -128,7 +128,7 @@ impl ContainerRuntime {
         })
     }
 
-    /// Starts the container with these clients attached, which miss none of its output.
+    /// Starts the container with these clients attached, so that they miss none of its output.
     pub fn start_attached<'a>(
         &'a self,
         id: &'a str,
@@ -143,7 +143,7 @@ fn program(config: &ContainerConfig, own: &Standalone) -> Result<Program, Runtim
     resolve_program(config, &ImageConfig { config: Some(defaults), ..ImageConfig::default() })
 }
 
-/// Volumes, which are not mounted by this, and the images that a container holds.
+/// Provides volumes, without mounting them, and the images in the container's record.
 struct HeldSources<'a> {
     inner: &'a Inner,
     images: &'a BTreeMap<String, Vec<String>>,
@@ -182,5 +182,5 @@ impl Sources for HeldSources<'_> {
     }
 }
 
-/// Directory of the layer between the image and the container's own: see `image::init`.
+/// The directory of the init layer, which lies between the image and the writable layer.
 pub(crate) const INIT_LAYER: &str = "init";

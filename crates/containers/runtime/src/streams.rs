@@ -1,7 +1,7 @@
-//! The streams of a program that runs in a container.
+//! Attaches to the input and output of a process in a container.
 //!
-//! Owns: a connection of their own to its shim.
-//! Does not know: who reads or types. Invariant: what is read and not understood ends the reading.
+//! Each client gets its own connection to the shim. A message that cannot be decoded ends the
+//! stream.
 
 use std::sync::Arc;
 
@@ -17,20 +17,19 @@ use tokio::sync::mpsc;
 
 use crate::container::{Container, Phase};
 
-/// Event that a reader of a program's streams receives.
+/// An event on the output of an attached process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StreamEvent {
     Output {
         stderr: bool,
         bytes: Bytes,
     },
-    /// So many bytes were left out, because the reader did not keep up.
+    /// This many bytes were dropped because the reader was too slow.
     Missed(u64),
-    /// The program has ended.
     Ended(i32),
 }
 
-/// The output of a program.
+/// Reads the output of a process.
 #[derive(Debug)]
 pub struct Reader {
     program: Arc<Container>,
@@ -38,15 +37,15 @@ pub struct Reader {
     decoder: Decoder,
 }
 
-/// The input of a program.
+/// Writes to the input of a process.
 #[derive(Debug)]
 pub struct Writer {
     stream: OwnedWriteHalf,
-    /// The program's input is not this client's, or is for later ones too.
+    /// The process's stdin does not belong to this client, or must stay open for later ones.
     stays_open: bool,
 }
 
-/// Attaches to the program of a container, or to one that joined it.
+/// Attaches to a container's main process, or to an exec process.
 pub(crate) async fn attach(
     container: &Arc<Container>,
     wanted: Attach,
@@ -64,8 +63,8 @@ pub(crate) async fn attach(
     Ok((reader, writer))
 }
 
-/// Reads as fast as the reader takes it, and ends with the reader. Once the program has ended the
-/// rest is taken at once: its shim does not stay for a reader that is slow.
+/// Reads as fast as the reader consumes, and stops when the reader is dropped. After the process
+/// has exited, it reads the rest at once, because the shim does not wait for a slow reader.
 async fn read_ahead(program: Arc<Container>, mut stream: OwnedReadHalf, to: mpsc::Sender<Vec<u8>>) {
     loop {
         let room = tokio::select! {
@@ -91,7 +90,7 @@ async fn read_ahead(program: Arc<Container>, mut stream: OwnedReadHalf, to: mpsc
 }
 
 impl Reader {
-    /// `None`: the connection has ended.
+    /// Returns `None` once the connection has closed.
     pub fn next(&mut self) -> BoxFuture<'_, Option<StreamEvent>> {
         Box::pin(async move {
             loop {
@@ -118,10 +117,7 @@ impl Writer {
         self.stream.write_all(&request.encode()).await
     }
 
-    /// Waits while the program does not take more.
-    ///
-    /// # Errors
-    /// The program has ended.
+    /// Waits while the process is not reading. Fails if it has exited.
     pub fn type_in<'a>(&'a mut self, bytes: &'a [u8]) -> BoxFuture<'a, std::io::Result<()>> {
         Box::pin(async move {
             for piece in bytes.chunks(PIECE_BYTES_MAX) {
@@ -131,19 +127,13 @@ impl Writer {
         })
     }
 
-    /// Nobody is there any more for the program and what it has started: they are told as by a
-    /// terminal.
-    ///
-    /// # Errors
-    /// The program has ended.
+    /// Tells the process and its children that the client has gone, as a terminal hangup does.
+    /// Fails if it has exited.
     pub fn hang_up(&mut self) -> BoxFuture<'_, std::io::Result<()>> {
         Box::pin(async move { self.send(Request::HangUp).await })
     }
 
-    /// This client has no more input.
-    ///
-    /// # Errors
-    /// The program has ended.
+    /// Signals the end of this client's input. Fails if the process has exited.
     pub fn close(&mut self) -> BoxFuture<'_, std::io::Result<()>> {
         Box::pin(async move {
             if self.stays_open {
@@ -156,5 +146,5 @@ impl Writer {
 
 const BUFFER_BYTES: usize = 64 * 1024;
 const PIECES_MAX: usize = 2;
-/// More than a shim holds for a reader and drains from the pipes at the end.
+/// More than a shim buffers for a reader plus what it drains from the pipes at the end.
 const REST_BYTES_MAX: u64 = 64 * 1024 * 1024;

@@ -1,8 +1,6 @@
-//! Traces of a container's shim: its lock, and its records.
+//! Recovers a container's phase from its shim's lock and records, after the daemon has restarted.
 //!
-//! Owns: where a container of an earlier daemon is.
-//! Does not know: connections to a shim.
-//! Invariant: a container is lost only when the shim's lock is free and there is no exit record.
+//! A container counts as lost only if the lock is free and there is no exit record.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
@@ -19,8 +17,8 @@ use shim::files::{self, ExitRecord, StartRecord, StateRecord};
 use crate::container::Phase;
 use crate::record::ContainerRecord;
 
-/// Finds out where a container of an earlier daemon is. Blocks. Whoever gets `Starting` or
-/// `Running` must adopt it.
+/// Determines the phase of a container that an earlier daemon created. If it is `Starting` or
+/// `Running`, the caller must adopt the container. Blocks.
 pub(crate) fn observe_phase(
     record: &ContainerRecord,
     dir: &Path,
@@ -56,7 +54,7 @@ pub(crate) fn observe_phase(
     }
 }
 
-/// The end of the record's run, if its shim has written it down.
+/// Returns how the record's run ended, if its shim has recorded that.
 pub(crate) fn read_exit(record: &ContainerRecord, dir: &Path, run_dir: &Path) -> Option<Phase> {
     let read = |dir: &Path| {
         safefs::read_record::<ExitRecord>(&dir.join(files::EXIT)).unwrap_or_else(|error| {
@@ -71,7 +69,7 @@ pub(crate) fn read_exit(record: &ContainerRecord, dir: &Path, run_dir: &Path) ->
         .map(exit_phase)
 }
 
-/// The start of a standalone container's run, if its shim has written it down.
+/// Returns when a standalone container's run started, if its shim has recorded that.
 pub(crate) fn read_start(record: &ContainerRecord, dir: &Path) -> Option<Timestamp> {
     let start = safefs::read_record::<StartRecord>(&dir.join(files::STARTED)).ok()??;
     (start.run == record.run()).then_some(Timestamp(start.at_ms))
@@ -91,7 +89,7 @@ fn exit_phase(record: ExitRecord) -> Phase {
     }
 }
 
-/// `true` if the shim of this run directory has ended within `limit`. Blocks.
+/// Returns `true` if the shim of this run directory exits within `limit`. Blocks.
 pub(crate) fn shim_has_ended(run_dir: &Path, limit: Duration) -> bool {
     let deadline = std::time::Instant::now() + limit;
     let lock = run_dir.join(files::LOCK);
@@ -106,7 +104,7 @@ pub(crate) fn shim_has_ended(run_dir: &Path, limit: Duration) -> bool {
     true
 }
 
-/// The locked file, or `None` while somebody else holds the lock.
+/// Returns the locked file, or `None` if another process holds the lock.
 pub(crate) fn try_lock(path: &Path) -> io::Result<Option<File>> {
     let file =
         OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(path)?;

@@ -1,8 +1,6 @@
-//! What a container uses of its node.
+//! Reads a container's resource usage from cgroup v1 or v2, and from its network interfaces.
 //!
-//! Owns: the files of both versions of cgroups that say it, and the counters of its interfaces.
-//! Does not know: how it is shown. Invariant: a file that this kernel does not have counts as
-//! nothing, never as an error.
+//! A file that this kernel does not have counts as zero, never as an error.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,24 +13,24 @@ use interfaces::runtime_errors::blocking;
 use crate::ContainerRuntime;
 use crate::container::Phase;
 
-/// Counters since the container began, and what it has now.
+/// A container's counters since it started, and its current usage.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Nanoseconds: in all, for the program, and for the kernel on its behalf.
+    /// The total CPU time. `user_ns` and `kernel_ns` are its parts.
     pub cpu_ns: u64,
     pub user_ns: u64,
     pub kernel_ns: u64,
-    /// Of the whole node, with the time in which it had nothing to do.
+    /// The CPU time of the whole node, including idle time.
     pub node_ns: u64,
     /// Periods of its limit: how many there were, in how many it had to wait, and how long.
     pub periods: (u64, u64, u64),
     pub memory_bytes: u64,
-    /// The node's memory when it has no limit.
+    /// The node's memory if the container has no limit.
     pub memory_limit: u64,
-    /// As the kernel names them.
+    /// The memory statistics, under the kernel's names.
     pub memory: BTreeMap<String, u64>,
     pub processes: u64,
-    /// Zero: as many as it likes.
+    /// Zero means no limit.
     pub processes_max: u64,
     pub disks: Vec<DiskUsage>,
     pub interfaces: BTreeMap<String, InterfaceUsage>,
@@ -51,13 +49,13 @@ pub struct DiskUsage {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InterfaceUsage {
-    /// Bytes, packets, errors and packets that were dropped.
+    /// Bytes, packets, errors and dropped packets.
     pub received: [u64; 4],
     pub sent: [u64; 4],
 }
 
 impl ContainerRuntime {
-    /// `None`: the container does not run.
+    /// Returns `None` if the container is not running.
     pub fn usage<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Usage>, RuntimeError>> {
         Box::pin(async move {
             let container = self.container(id)?;
@@ -82,7 +80,7 @@ fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
-/// The directories of one group, one a hierarchy.
+/// The directories of one cgroup, one per hierarchy.
 struct Group(Vec<PathBuf>);
 
 impl Group {
@@ -95,7 +93,7 @@ impl Group {
         self.text(name).trim().parse().unwrap_or_default()
     }
 
-    /// A limit that is none, `max` or beyond the node's memory, counts as `none`.
+    /// Returns `none` if the limit is missing, `max`, or larger than the node's memory.
     fn limit(&self, name: &str, none: u64) -> u64 {
         let limit = self.text(name).trim().parse().unwrap_or(u64::MAX);
         if none > 0 { limit.min(none) } else { limit % u64::MAX }
@@ -138,7 +136,7 @@ impl Group {
         }
     }
 
-    /// Lines such as `8:0 Read 4096`, in a file for bytes and one for their number.
+    /// Parses lines such as `8:0 Read 4096`, from one file for bytes and one for operations.
     fn disks_of_first(&self) -> Vec<DiskUsage> {
         let mut disks: BTreeMap<(u64, u64), DiskUsage> = BTreeMap::new();
         let mut take = |file: &str, set: fn(&mut DiskUsage, &str, u64)| {
@@ -167,7 +165,7 @@ impl Group {
     }
 }
 
-/// Lines of a name and a number.
+/// Parses lines that have a name and a number.
 fn pairs(text: &str) -> BTreeMap<String, u64> {
     let pair = |line: &str| {
         let (name, number) = line.split_once(' ')?;
@@ -181,7 +179,7 @@ fn device_of(text: &str) -> Option<(u64, u64)> {
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
-/// `8:0 rbytes=1 wbytes=2 rios=3 wios=4 dbytes=0 dios=0`.
+/// Parses a line such as `8:0 rbytes=1 wbytes=2 rios=3 wios=4 dbytes=0 dios=0`.
 fn disk(line: &str) -> Option<DiskUsage> {
     let (device, counters) = line.split_once(' ')?;
     let (major, minor) = device_of(device)?;
@@ -199,7 +197,7 @@ fn disk(line: &str) -> Option<DiskUsage> {
     })
 }
 
-/// From `/proc/net/dev`: sixteen counters after the name, eight for each direction.
+/// Parses `/proc/net/dev`, which has eight counters for each direction.
 fn interfaces_of(text: &str) -> BTreeMap<String, InterfaceUsage> {
     let interface = |line: &str| {
         let (name, counters) = line.split_once(':')?;
@@ -211,7 +209,8 @@ fn interfaces_of(text: &str) -> BTreeMap<String, InterfaceUsage> {
     text.lines().filter_map(interface).filter(|(name, _)| name != "lo").collect()
 }
 
-/// The first line of `/proc/stat`: docker counts user, nice, system, idle, iowait, irq and softirq.
+/// Parses the first line of `/proc/stat`. Like Docker, it adds up user, nice, system, idle, iowait,
+/// irq and softirq.
 fn node_time(text: &str) -> u64 {
     let line = text.lines().next().unwrap_or_default();
     let ticks: u64 = line.split_whitespace().skip(1).take(7).flat_map(str::parse::<u64>).sum();
@@ -225,8 +224,7 @@ pub(crate) fn memory_of_node() -> u64 {
     kilobytes.unwrap_or_default() * 1_024
 }
 
-/// The kernel tells user space of time in hundredths of a second, on every architecture that has
-/// containers.
+/// The kernel reports times in hundredths of a second on every architecture that runs containers.
 const TICK_NS: u64 = 10_000_000;
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! A container's files seen from outside, whether it runs or not.
+//! Opens a container's file system from outside, whether or not it is running, for `diff`, `export`
+//! and `cp`.
 //!
-//! Owns: choosing the way to them, and what is told of the whole tree: changes, size, archive.
-//! Does not know: how they are mounted.
-//! Invariant: a process's root is used only if it still was the container's once it was open.
+//! A running container is reached through its process's root. That root is used only if the process
+//! still belongs to the container after it has been opened.
 
 use std::io;
 use std::sync::Arc;
@@ -27,7 +27,8 @@ use crate::standalone::INIT_LAYER;
 use crate::{ContainerRuntime, Inner};
 
 impl ContainerRuntime {
-    /// Paths that differ from the image, sorted: 0 is changed, 1 added, 2 deleted.
+    /// Returns the paths that differ from the image in sorted order, with 0 for changed, 1 for
+    /// added and 2 for deleted.
     pub fn changes<'a>(
         &'a self,
         id: &'a str,
@@ -54,7 +55,7 @@ impl ContainerRuntime {
         })
     }
 
-    /// An archive of the container's root file system, without what is mounted into it.
+    /// Streams the container's root file system as a tar archive, without its mounts.
     pub fn export<'a>(
         &'a self,
         id: &'a str,
@@ -66,7 +67,7 @@ impl ContainerRuntime {
         })
     }
 
-    /// Bytes of the files in the container's own layer; zero for what cannot be read.
+    /// Returns the size of the container's writable layer. Unreadable parts count as zero.
     pub fn layer_size<'a>(&'a self, id: &'a str) -> BoxFuture<'a, u64> {
         Box::pin(async move {
             let Ok(container) = self.container(id) else { return 0 };
@@ -77,7 +78,7 @@ impl ContainerRuntime {
         })
     }
 
-    /// For writing the caller holds the lock of the container's layer.
+    /// To write, the caller must hold the container's layer lock.
     pub(crate) async fn view(
         &self,
         container: &Arc<Container>,
@@ -108,7 +109,7 @@ impl ContainerRuntime {
 }
 
 impl Inner {
-    /// Layers of a container's image, lowest first.
+    /// Returns the layers of a container's image, lowest first.
     pub(crate) fn image_layers(
         &self,
         record: &ContainerRecord,
@@ -134,5 +135,5 @@ const STEP: &str = "look into the container";
 const MOUNT_POINTS: [&str; 6] =
     ["/dev", "/proc", "/sys", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
 const START_LIMIT: Duration = Duration::from_secs(50);
-/// From the end of a container's program to the report of it.
+/// How long it may take from a container's exit until the shim reports it.
 const END_LIMIT: Duration = Duration::from_secs(5);

@@ -28,7 +28,7 @@ impl ContainerRuntime {
         self.user_of_volume(name).is_some()
     }
 
-    /// A container that has the volume.
+    /// Returns the ID of a container that uses the volume.
     #[must_use]
     pub fn user_of_volume(&self, name: &str) -> Option<String> {
         self.inner.user_of_volume(name)

@@ -1,8 +1,7 @@
-//! Makes and starts the container.
+//! Starts the container: runs the steps from the launch record to the executed process.
 //!
-//! Owns: the order of the steps from the launch record to the executed program.
-//! Does not know: what happens afterwards; see `supervise`.
-//! Invariant: the image's files are read through [`Root`] only, as text.
+//! The image's files are read only as text, and only through [`Root`]. Once the process runs,
+//! `supervise` takes over.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -26,16 +25,16 @@ use crate::space::{self, Access};
 use crate::sys::{self, check};
 use crate::volumes;
 
-/// A program that has been executed.
+/// A process that has been executed.
 pub(crate) struct Running {
     pub(crate) pid: i32,
     pub(crate) ends: Ends,
-    /// As it runs; a check of its health is the same with another command.
+    /// The configuration that it runs with. A health check uses the same with another command.
     pub(crate) config: Config,
     pub(crate) filter: Vec<libc::sock_filter>,
 }
 
-/// Our ends of its streams. With a terminal there is one end for all.
+/// The shim's ends of the process's streams. With a terminal, one descriptor serves all three.
 pub(crate) struct Ends {
     pub(crate) stdin: Option<OwnedFd>,
     pub(crate) stdout: OwnedFd,
@@ -43,7 +42,7 @@ pub(crate) struct Ends {
     pub(crate) terminal: bool,
 }
 
-/// Why it could not be started, and what to show as its exit code.
+/// Why the process could not be started, and the exit code to report.
 #[derive(Debug)]
 pub(crate) struct StartFailure {
     pub(crate) kind: FailureKind,
@@ -60,7 +59,7 @@ impl StartFailure {
         Self { kind, code: NOT_STARTED, message: format!("{step}: {error}") }
     }
 
-    /// Docker has only the codes 126 and 127 for a program that joins, whatever step has failed.
+    /// Docker reports only the codes 126 and 127 for an exec process, whichever step failed.
     fn of_joining(self) -> Self {
         if self.kind != FailureKind::Other {
             return self;
@@ -145,7 +144,7 @@ fn execute(
     Ok(Running { pid: started.pid, ends, config: job.config, filter: job.filter })
 }
 
-/// The configuration of a program that joins a container, and the container's first process.
+/// Returns the configuration of an exec process, and the container's init process.
 fn complete_joining(
     dir: &Path,
     launch: &Launch,
@@ -186,8 +185,8 @@ fn find_user(root: &Root, launch: &Launch) -> Result<User, StartFailure> {
         .map_err(|error| StartFailure::new(FailureKind::User, error.to_string()))
 }
 
-/// Looks the user up in the image, makes the working directory, and leaves the configuration as it
-/// is run in the container's directory.
+/// Resolves the user in the image, creates the working directory, and saves the final configuration
+/// in the container's directory.
 fn complete(dir: &Path, launch: &Launch, rootfs: &Path) -> Result<Config, StartFailure> {
     let io_step = |name| move |error: io::Error| StartFailure::step(name, &error);
     let root = Root::open(rootfs).map_err(io_step("open the root filesystem"))?;
@@ -213,7 +212,7 @@ fn complete(dir: &Path, launch: &Launch, rootfs: &Path) -> Result<Config, StartF
     Ok(config)
 }
 
-/// As the first release had them.
+/// Builds the capability sets as the first release did.
 fn capabilities(bits: u64) -> Capabilities {
     let names = types::CAPABILITIES.iter().enumerate();
     let names = names.filter(|(number, _)| bits & (1 << number) != 0);
@@ -226,7 +225,7 @@ fn capabilities(bits: u64) -> Capabilities {
     }
 }
 
-/// Where the image has nothing.
+/// Creates the directories that the image lacks.
 fn make_directories(root: &Root, paths: &[PathBuf]) -> Result<(), StartFailure> {
     for path in paths {
         // Whatever else is there is the image's own affair.
@@ -240,7 +239,7 @@ fn make_directories(root: &Root, paths: &[PathBuf]) -> Result<(), StartFailure> 
     Ok(())
 }
 
-/// Without HOME many programs ask the C library for the user's, where the image says it is.
+/// Without HOME, many programs ask the C library, which would look it up wherever the image says.
 fn set_home(env: &mut Vec<String>, user: &User) {
     let home = env.iter().rev().find_map(|entry| entry.strip_prefix("HOME="));
     if home.is_none_or(str::is_empty) {
@@ -249,7 +248,7 @@ fn set_home(env: &mut Vec<String>, user: &User) {
     }
 }
 
-/// Makes the working directory as the start would.
+/// Creates the working directory as a start would.
 pub(crate) fn make_workdir_of(
     root: &Root,
     launch: &Launch,
@@ -258,7 +257,7 @@ pub(crate) fn make_workdir_of(
     make_workdir(root, &config.process.cwd, &find_user(root, launch)?)
 }
 
-/// A missing working directory is made, owned by the user, as docker does.
+/// Like Docker, creates a missing working directory and gives it to the user.
 fn make_workdir(root: &Root, path: &Path, user: &User) -> Result<(), StartFailure> {
     let flags = OFlag::O_PATH | OFlag::O_DIRECTORY;
     let failed = |error: io::Error| {
@@ -274,8 +273,8 @@ fn make_workdir(root: &Root, path: &Path, user: &User) -> Result<(), StartFailur
     safefs::set_owner(&made, user.uid, user.gid).map_err(failed)
 }
 
-/// Standard input, output and error of a program, and our ends. The user owns its ends, so that it
-/// may open `/dev/stdout` anew.
+/// Creates the process's stdin, stdout and stderr, and the shim's ends of them. The user owns its
+/// ends, so that it can reopen `/dev/stdout`.
 fn pipes(user: &oci::User, open_stdin: bool) -> io::Result<([OwnedFd; 3], Ends)> {
     let own = |fd: &OwnedFd| {
         fchown(fd.as_fd(), Some(Uid::from_raw(user.uid)), Some(Gid::from_raw(user.gid)))
@@ -302,7 +301,8 @@ fn pipes(user: &oci::User, open_stdin: bool) -> io::Result<([OwnedFd; 3], Ends)>
     Ok(([child_stdin, child_stdout, child_stderr], ends))
 }
 
-/// Bytes as the daemon compiled them: eight an instruction, in this machine's order.
+/// Reads a seccomp filter that the daemon compiled, with eight bytes per instruction in native byte
+/// order.
 fn read_filter(path: &Path) -> io::Result<Vec<libc::sock_filter>> {
     if path.as_os_str().is_empty() {
         return Ok(Vec::new());

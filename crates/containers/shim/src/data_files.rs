@@ -1,8 +1,7 @@
-//! Files that only one container may see: secrets and configs.
+//! Stores a container's secrets and configs in a memory file system that only its shim has mounted.
 //!
-//! Owns: a file system in memory, in the shim's own mounts, and the files in it.
-//! Does not know: what they hold, or where the container sees them; its configuration binds them.
-//! Invariant: nothing of them is written to a disk, swap included; our copy is overwritten.
+//! The container's configuration bind-mounts the individual files. Their contents never reach the
+//! node's disk, not even swap, and the shim overwrites its own copy after writing them.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -13,16 +12,16 @@ use nix::mount::{MsFlags, mount};
 
 use crate::proto::DataFilePiece;
 
-/// Directory of the files, below the container's.
+/// The directory of the files, inside the container's directory.
 pub const DIR: &str = "given";
 
-/// Where the file of a number is.
+/// Returns the path of the file with this number.
 #[must_use]
 pub fn path(dir: &Path, number: u32) -> PathBuf {
     dir.join(DIR).join(number.to_string())
 }
 
-/// Files on their way.
+/// Receives secrets and configs from the daemon.
 #[derive(Default)]
 pub(crate) struct IncomingDataFiles {
     dir: PathBuf,
@@ -31,7 +30,7 @@ pub(crate) struct IncomingDataFiles {
 }
 
 impl IncomingDataFiles {
-    /// Makes room for them in memory.
+    /// Mounts the memory file system.
     pub(crate) fn prepare(dir: &Path) -> io::Result<Self> {
         let target = dir.join(DIR);
         fs::create_dir_all(&target)?;
@@ -48,7 +47,7 @@ impl IncomingDataFiles {
         self.whole
     }
 
-    /// Takes a piece; the last one of a file replaces what it held.
+    /// Adds a chunk. The last chunk of a file replaces its contents.
     pub(crate) fn take(&mut self, mut piece: DataFilePiece) -> io::Result<()> {
         let known = self.partial.iter().position(|known| known.number == piece.number);
         if let Some(at) = known {
@@ -70,7 +69,7 @@ impl IncomingDataFiles {
         written
     }
 
-    /// In place: a container that runs has the very file mounted.
+    /// Writes in place, because a running container has this very file mounted.
     fn write(&self, piece: &DataFilePiece) -> io::Result<()> {
         let path = path(&self.dir, piece.number);
         let file: File =
@@ -82,5 +81,5 @@ impl IncomingDataFiles {
     }
 }
 
-/// Above a config's largest size.
+/// Larger than the largest config.
 const FILE_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -8,36 +8,37 @@ use serde::{Deserialize, Serialize};
 
 use crate::process::ProcessIdentity;
 
-/// Instructions of the daemon for the shim, in the container's directory.
+/// The daemon's instructions for the shim, in the container's directory.
 pub const LAUNCH: &str = "launch.json";
-/// The OCI configuration as the daemon wants it, before the user is looked up in the image.
+/// The OCI configuration as the daemon wrote it, before the user is resolved in the image.
 pub const SPEC: &str = "spec.json";
-/// The OCI configuration as it is run; the name is the OCI bundle's.
+/// The final OCI configuration, under the name that it has in an OCI bundle.
 pub const CONFIG: &str = "config.json";
-/// How the container ended, in the container's directory: it outlives a reboot.
+/// How the container exited. It is in the container's directory, so it survives a reboot.
 pub const EXIT: &str = "exit.json";
 /// Start of the latest run of a standalone container, in the container's directory.
 pub const STARTED: &str = "started.json";
 /// Mount point of another container's `/dev/shm`, in the shim's mount namespace only.
 pub const SHM: &str = "shm";
-/// The shim's own complaints.
+/// The shim's own error messages.
 pub const SHIM_LOG: &str = "shim.log";
 /// Mount point of the root filesystem, in the shim's mount namespace only.
 pub const ROOTFS: &str = "rootfs";
-/// File system of a container whose own layer has a limit, and where it is mounted.
+/// The file system image of a writable layer that has a size limit.
 pub const SPACE: &str = "space.img";
+/// The mount point of that image.
 pub const SPACE_MOUNT: &str = "space";
-/// Output of the container; older files have `.1`, `.2`… appended.
+/// The container's output. Rotated files end in `.1`, `.2` and so on.
 pub const LOG: &str = "output.log";
 
-/// The running container, in its run directory: gone after a reboot.
+/// Describes the running container. It is in the run directory, so a reboot removes it.
 pub const STATE: &str = "state.json";
 /// Locked for as long as the shim lives.
 pub const LOCK: &str = "lock";
-/// Where the shim listens.
+/// The socket that the shim listens on.
 pub const SOCKET: &str = "shim.sock";
 
-/// Format of the records below; readers accept their own and all older ones.
+/// The version of the records below. Readers accept this one and all older ones.
 pub const FORMAT: u32 = 1;
 
 /// A running container.
@@ -49,7 +50,7 @@ pub struct StateRecord {
     pub started_at_ms: u64,
 }
 
-/// A container that has ended.
+/// A container that has exited.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitRecord {
     pub format: u32,
@@ -57,7 +58,7 @@ pub struct ExitRecord {
     pub code: i32,
     pub oom: bool,
     pub at_ms: u64,
-    /// Why the program never ran, when it never did.
+    /// Why the process was never executed, if it was not.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
     /// The run that has ended: see [`crate::launch::More::run`].
@@ -65,7 +66,7 @@ pub struct ExitRecord {
     pub run: u64,
 }
 
-/// A run of a standalone container whose program has been executed.
+/// A run of a standalone container whose process has been executed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartRecord {
     pub run: u64,

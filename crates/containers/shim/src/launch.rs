@@ -1,8 +1,6 @@
-//! What a shim is told to do.
+//! Defines the launch record, which the daemon writes and the shim reads once.
 //!
-//! Owns: the launch record, written by the daemon and read once by the shim.
-//! Does not know: how any of it is done.
-//! Invariant: additions only; a field that an older daemon did not write has a default.
+//! Fields may only be added, and each needs a default for records that an older daemon wrote.
 
 use std::path::PathBuf;
 
@@ -10,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::process::ProcessIdentity;
 
-/// One container, ready to be started; or a program that joins one.
+/// Describes a container, or an exec process, that is ready to start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Launch {
     pub format: u32,
@@ -90,7 +88,7 @@ pub struct More {
     pub shm_of: Option<ProcessIdentity>,
 }
 
-/// A volume that something is to be done with before it is mounted.
+/// A volume that needs preparation before it is mounted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct VolumeUse {
@@ -106,7 +104,7 @@ pub struct VolumeUse {
     pub at: PathBuf,
 }
 
-/// An image that is seen inside the container: its layers, mounted at `at`.
+/// An image whose layers are mounted at `at`, so that the container can see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageUse {
     pub layers: Vec<String>,
@@ -115,7 +113,7 @@ pub struct ImageUse {
     pub subpath: PathBuf,
 }
 
-/// A folder of the host in which mounts are seen on both sides, whoever makes them.
+/// A host directory with shared propagation: mounts made on either side appear on the other.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharedSource {
     pub source: PathBuf,
@@ -123,14 +121,14 @@ pub struct SharedSource {
     pub at: PathBuf,
 }
 
-/// How a container is stopped when its time without a word of the managers is over.
+/// How to stop a container whose lease from the managers has expired.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
     pub signal: i32,
     pub grace_ms: u64,
 }
 
-/// How the container's health is found out, with docker's defaults filled in.
+/// The container's health check, with Docker's defaults filled in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthPlan {
     pub args: Vec<String>,

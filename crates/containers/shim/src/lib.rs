@@ -1,15 +1,19 @@
-//! What stands between one container and the daemon: one small process per container.
+//! The shim: a small process for each container, which keeps it running while the daemon restarts.
 //!
-//! Owns: the container's creation and start, its output, its exit status, its cgroup's end.
-//! Does not know: tokio, images, the cluster; anything but the one container it was started for.
-//! Invariant: exactly one thread. The container is made by raw clone, after which the child runs
-//! ordinary code; with a second thread it could find a lock taken that nobody releases. Hence
-//! [`run_if_shim`] is the first call of `main`, before any thread or runtime exists.
+//! A shim starts its container, records its output and exit status, and removes its cgroup. It
+//! knows nothing about images, the cluster or other containers, and does not use tokio.
 //!
-//! The daemon starts a shim as `shoal shim DIR` with three descriptors: 0 is its control
-//! connection (see [`proto`]), 1 a lock file, locked by the daemon and released by the kernel with
-//! the shim's last breath, 2 a file for what goes wrong. The daemon may come and go: the shim
-//! listens on a socket for its successors and leaves an exit record for those who come later.
+//! A shim must have exactly one thread. It creates the container with a raw clone, and the child
+//! then runs ordinary code, which could deadlock on a lock that another thread held.
+//! [`run_if_shim`] must therefore be the first call in `main`.
+//!
+//! The daemon starts it as `shoal shim DIR` with three descriptors:
+//!
+//! - 0 is the control connection (see [`proto`]).
+//! - 1 is a lock file. The daemon locks it, and the kernel releases the lock when the shim exits.
+//! - 2 is a file for error messages.
+//!
+//! A restarted daemon reconnects through the shim's socket, or reads its exit record if it is gone.
 
 #![allow(unsafe_code)]
 
@@ -37,28 +41,27 @@ use std::ffi::OsString;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
-/// Until when the container may run without a further word of the daemon, in milliseconds of
-/// `CLOCK_BOOTTIME`.
+/// Holds the time until which the container may run unless the daemon extends its lease, in
+/// milliseconds of `CLOCK_BOOTTIME`.
 pub const LEASE_VARIABLE: &str = "SHOAL_LEASE";
 
-/// The time of [`proto::Request::KillAt`] that a shim begins with.
+/// Holds the initial deadline of [`proto::Request::KillAt`].
 pub const KILL_AT_VARIABLE: &str = "SHOAL_KILL_AT";
-/// The same for the time at which the container is paused.
+/// Holds the initial time at which the container is paused.
 pub const PAUSE_AT_VARIABLE: &str = "SHOAL_PAUSE_AT";
 
-/// Number of clients that attach right after the start and must miss none of the output.
+/// Holds the number of clients that attach right after the start and must not miss any output.
 pub const READERS_VARIABLE: &str = "SHOAL_READERS";
 
 /// First argument that makes the binary a shim.
 pub const SUBCOMMAND: &str = "shim";
 
-/// Group of all shims of one daemon, beside the groups of its containers; no container has this
-/// name.
+/// The cgroup of all shims of one daemon, next to those of its containers. No container may have
+/// this name.
 pub const SHIMS_GROUP: &str = "shims";
 
-/// Becomes a shim when the arguments say so, and then never returns.
-///
-/// Call this first in `main`. With any other first argument it does nothing.
+/// Runs as a shim, and never returns, if the first argument is [`SUBCOMMAND`]. Call this first in
+/// `main`.
 pub fn run_if_shim() {
     let mut args = std::env::args_os().skip(1);
     if args.next().is_some_and(|first| first == SUBCOMMAND) {
@@ -66,7 +69,7 @@ pub fn run_if_shim() {
     }
 }
 
-/// Runs the shim for the directory in `args[0]`; ends the process.
+/// Runs the shim for the directory in `args[0]`, and exits the process.
 pub fn main(args: Vec<OsString>) -> ! {
     let [dir] = args.as_slice() else {
         eprintln!("shoal shim: exactly one argument, the container's directory, is expected");
@@ -105,5 +108,5 @@ impl InheritedFiles {
     }
 }
 
-/// As docker's for a wrong use of the command.
+/// Docker's exit code for a usage error.
 const EXIT_USAGE: i32 = 125;

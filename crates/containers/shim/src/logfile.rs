@@ -1,9 +1,7 @@
-//! Files of a container's output.
+//! Writes and rotates a container's log files, in the format of Docker's json-file driver.
 //!
-//! Owns: one JSON object a line, as docker's json-file driver writes them, and their rotation.
-//! Does not know: who reads them.
-//! Invariant: never blocks and never grows past `file_bytes × files` (plus one line): what cannot
-//! be written, because the disk is full, is dropped and counted.
+//! Writing never blocks the container, and the files never exceed `file_bytes × files` plus one
+//! line. Lines that do not fit on a full disk are dropped and counted.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -13,7 +11,7 @@ use std::path::{Path, PathBuf};
 use base::time::rfc3339_ns;
 use serde::{Deserialize, Serialize};
 
-/// One line of a file.
+/// One line of a log file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEntry {
     /// With its newline, when it had one.
@@ -24,7 +22,6 @@ pub struct LogEntry {
     pub time: String,
 }
 
-/// Which of a container's outputs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stream {
     Stdout,
@@ -41,19 +38,19 @@ impl Stream {
     }
 }
 
-/// Longest line kept whole; longer ones are split, the parts without a newline.
+/// Longer lines are split into parts, and only the last part has a newline.
 pub const LINE_BYTES_MAX: usize = 16 * 1024;
 
-/// Size of a file when none is given.
+/// The default size of a log file.
 pub const FILE_BYTES_DEFAULT: u64 = 16 * 1024 * 1024;
 
-/// Smallest size of a file: one line of the longest kind must fit.
+/// The smallest allowed size of a log file.
 pub const FILE_BYTES_MIN: u64 = 4 * 1024;
 
-/// Most files of one container.
+/// The largest number of log files per container.
 pub const FILES_MAX: u32 = 100;
 
-/// Name of the `age`-th file; 0 is the one being written.
+/// Returns the path of a rotated file. An `age` of 0 is the current file.
 #[must_use]
 pub fn file_path(current: &Path, age: u32) -> PathBuf {
     if age == 0 {
@@ -64,7 +61,7 @@ pub fn file_path(current: &Path, age: u32) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// Writes what a container prints.
+/// Writes a container's output to its log files.
 #[derive(Debug)]
 pub struct LogWriter {
     path: PathBuf,
@@ -79,7 +76,7 @@ pub struct LogWriter {
 }
 
 impl LogWriter {
-    /// Appends to `path`. Zero for a bound means its default.
+    /// Appends to `path`. A limit of zero selects its default.
     pub fn open(path: &Path, file_bytes: u64, files: u32) -> io::Result<Self> {
         let file = open_append(path)?;
         let size = file.metadata()?.len();
@@ -99,7 +96,7 @@ impl LogWriter {
         })
     }
 
-    /// Takes what was read from `stream` at `now_ns` (since the Unix epoch).
+    /// Logs bytes that were read from `stream` at `now_ns`, counted from the Unix epoch.
     pub fn push(&mut self, stream: Stream, mut bytes: &[u8], now_ns: u64) {
         let time = rfc3339_ns(now_ns);
         while !bytes.is_empty() {
@@ -117,7 +114,7 @@ impl LogWriter {
         self.flush();
     }
 
-    /// Writes lines that have no newline yet; the container has ended.
+    /// Writes the lines that have no newline yet, after the container has exited.
     pub fn finish(&mut self, now_ns: u64) {
         let time = rfc3339_ns(now_ns);
         for stream in [Stream::Stdout, Stream::Stderr] {
@@ -169,8 +166,8 @@ impl LogWriter {
         self.out.clear();
     }
 
-    /// Moves every file one up, drops the oldest, begins a new one. When that fails the current
-    /// file goes on, which keeps the newest lines; the next line tries again.
+    /// Renames each file to the next number, drops the oldest and starts a new one. If that fails,
+    /// the current file keeps growing, and the next line tries again.
     fn rotate(&mut self) {
         if self.files == 1 {
             let _ = fs::remove_file(&self.path);
@@ -190,8 +187,7 @@ fn open_append(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(0o640).open(path)
 }
 
-/// Where a line may be cut without cutting a character: its end, unless it is a full part that
-/// ends in the middle of one.
+/// Returns where a line can be split without cutting a UTF-8 character in two.
 fn split_point(line: &[u8]) -> usize {
     if line.len() < LINE_BYTES_MAX || line.ends_with(b"\n") {
         return line.len();

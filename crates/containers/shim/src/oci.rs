@@ -1,9 +1,7 @@
-//! The OCI configuration of a container, as far as the executor carries it out.
+//! Defines the part of the OCI runtime configuration that the executor implements.
 //!
-//! Owns: the names of the runtime specification's fields.
-//! Does not know: how any of it is done.
-//! Invariant: a field that is not here is refused and never ignored, so that another runtime makes
-//! the same container of the same file.
+//! Unknown fields are rejected rather than ignored, so that any file accepted here gives the same
+//! container as in another runtime.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -29,7 +27,7 @@ pub struct Config {
     pub annotations: BTreeMap<String, String>,
 }
 
-/// Programs of the host, by the moment at which they run.
+/// Programs on the host, by the stage at which they run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct Hooks {
@@ -173,7 +171,7 @@ pub struct Linux {
     pub readonly_paths: Vec<PathBuf>,
 }
 
-/// One without a path is made anew; one that is not listed is the host's.
+/// A namespace without a path is created. One that is not listed is shared with the host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Namespace {
@@ -256,7 +254,7 @@ pub struct DeviceWeight {
     pub weight: u64,
 }
 
-/// Bytes or operations a second; zero is no limit.
+/// A limit in bytes or operations per second. Zero means no limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeviceRate {
@@ -265,7 +263,7 @@ pub struct DeviceRate {
     pub rate: u64,
 }
 
-/// Rule for a container's access to devices; the last rule that matches counts.
+/// A rule for device access. The last matching rule wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct DeviceRule {
@@ -283,7 +281,7 @@ pub struct DeviceRule {
     pub access: String,
 }
 
-/// Bytes; a swap of -1 is no limit.
+/// Limits in bytes. A swap of -1 means no limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 pub struct Memory {
@@ -324,13 +322,13 @@ pub struct Pids {
 }
 
 impl Linux {
-    /// The namespace of that kind; `None`: the host's.
+    /// Returns the namespace of this kind, or `None` if it is the host's.
     #[must_use]
     pub fn namespace(&self, kind: NamespaceKind) -> Option<&Namespace> {
         self.namespaces.iter().find(|namespace| namespace.kind == kind)
     }
 
-    /// `true` if the container has a namespace of this kind of its own, which is made with it.
+    /// Returns `true` if a new namespace of this kind is created for the container.
     #[must_use]
     pub fn makes(&self, kind: NamespaceKind) -> bool {
         self.namespace(kind).is_some_and(|namespace| namespace.path.is_none())

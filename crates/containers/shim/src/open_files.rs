@@ -1,10 +1,9 @@
-//! The limit of open files: the daemon's, and that of the programs in containers.
+//! Raises the daemon's limit on open files, without passing the higher limit on to containers.
 //!
-//! Owns: the soft limit that the daemon began with, on its way to the program.
-//! Does not know: a service's own limits; where there is one, it wins.
-//! Invariant: what the daemon raises for itself no program inherits. One that goes through all
-//! possible descriptors, or has a table of them, would take minutes and gigabytes. Docker's are
-//! safe from that, as Go gives the first limit back to all that it starts.
+//! A program that loops over all possible descriptors, or keeps a table of them, would need minutes
+//! and gigabytes with the raised limit. Containers therefore get the limit that the daemon started
+//! with, unless their service sets one. Docker behaves the same, because Go restores the original
+//! limit for child processes.
 
 use std::sync::OnceLock;
 
@@ -12,16 +11,13 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::oci::{Process, Rlimit};
 
-/// Environment variable that tells a shim the soft limit of open files that the daemon began with.
+/// The environment variable that tells a shim the daemon's original soft limit.
 const VARIABLE: &str = "SHOAL_OPEN_FILES";
 
 static FIRST: OnceLock<u64> = OnceLock::new();
 
-/// Lets this process, the daemon, open as many files as it may. A manager holds a connection for
-/// every node.
-///
-/// # Errors
-/// The kernel refuses it: the process goes on with what it has.
+/// Raises this process's soft limit to its hard limit, because a manager holds a connection for
+/// every node. If that fails, the old limit stays.
 pub fn raise() -> std::io::Result<()> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     let _ = FIRST.set(soft);
@@ -31,13 +27,13 @@ pub fn raise() -> std::io::Result<()> {
     Ok(())
 }
 
-/// For the environment of every shim.
+/// Returns the variable to set for every shim.
 #[must_use]
 pub fn variable() -> Option<(&'static str, String)> {
     FIRST.get().map(|soft| (VARIABLE, soft.to_string()))
 }
 
-/// Gives a program the daemon's first limit unless it has one of its own.
+/// Gives a process the daemon's original limit, unless it has its own.
 pub(crate) fn limit(process: &mut Process) {
     let is_own = process.rlimits.iter().any(|limit| limit.kind == KIND);
     let first = std::env::var(VARIABLE).ok().and_then(|text| text.parse::<u64>().ok());

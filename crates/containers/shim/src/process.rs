@@ -1,15 +1,13 @@
-//! Identity of a process beyond its number.
+//! Identifies a process by its boot ID, PID and start time.
 //!
-//! Owns: (boot id, pid, start time), which is never used twice.
-//! Does not know: whose process it is.
-//! Invariant: a process counts as alive only when all three agree, because numbers are reused.
+//! PIDs are reused, so a process counts as alive only if all three match.
 
 use std::fs;
 use std::io;
 
 use serde::{Deserialize, Serialize};
 
-/// A process that can be told apart from a later one with the same number.
+/// Tells a process apart from a later one with the same PID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessIdentity {
     pub boot_id: String,
@@ -19,12 +17,12 @@ pub struct ProcessIdentity {
 }
 
 impl ProcessIdentity {
-    /// Observes a process that exists now.
+    /// Reads the identity of a running process.
     pub fn observe(pid: u32) -> io::Result<Self> {
         Ok(Self { boot_id: boot_id()?, pid, start_ticks: start_ticks(pid)? })
     }
 
-    /// `true` if this very process still exists; a zombie does not count.
+    /// Returns `true` if this very process still exists and is not a zombie.
     #[must_use]
     pub fn is_alive(&self) -> bool {
         boot_id().is_ok_and(|id| id == self.boot_id)
@@ -32,19 +30,19 @@ impl ProcessIdentity {
     }
 }
 
-/// The kernel's identity of this boot.
+/// Returns the kernel's ID for the current boot.
 pub fn boot_id() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
 
-/// Start time of `pid` in clock ticks since boot; an error when it is gone or a zombie.
+/// Returns a process's start time in clock ticks since boot. Fails if it is gone or a zombie.
 fn start_ticks(pid: u32) -> io::Result<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     parse_start_ticks(&stat)
         .ok_or_else(|| io::Error::other(format!("/proc/{pid}/stat: not a living process")))
 }
 
-/// The name in parentheses may hold anything, blanks and parentheses too.
+/// The name in parentheses may itself contain spaces and parentheses.
 fn parse_start_ticks(stat: &str) -> Option<u64> {
     let fields: Vec<&str> = stat.get(stat.rfind(')')? + 1..)?.split_whitespace().collect();
     let state = *fields.first()?;

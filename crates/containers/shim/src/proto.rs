@@ -1,30 +1,29 @@
-//! Frames between the daemon and a shim.
+//! Encodes and decodes the frames that the daemon and a shim exchange.
 //!
-//! Owns: the bytes of version 1. A frame is `length: u32`, `version: u8`, `type: u8`, then the
-//! payload; numbers are little-endian, `length` counts everything after itself, a text is
-//! `length: u32` and UTF-8.
-//! Does not know: sockets.
-//! Invariant: additions only. A reader skips types it does not know and ignores what follows the
-//! fields it knows, because a shim outlives the daemon that started it: an old shim meets a new
-//! daemon, and after a downgrade the other way round.
+//! A frame is `length: u32`, `version: u8`, `type: u8` and a payload. Numbers are little-endian,
+//! and `length` counts everything after itself. A string is a `u32` length followed by UTF-8.
+//!
+//! A shim outlives the daemon that started it, so old and new versions talk to each other in both
+//! directions. The protocol may therefore only grow: a reader skips unknown types, and ignores
+//! whatever follows the fields that it knows.
 
 use std::fmt::Debug;
 
 /// Version written into every frame.
 pub const VERSION: u8 = 1;
 
-/// Longest frame accepted, length field excluded.
+/// The largest accepted frame, without its length field.
 pub const FRAME_BYTES_MAX: usize = 64 * 1024;
 
-/// Feature level of a shim of this version, reported in its greeting. A shim of the first release
-/// reports none: it has no streams, no files and no health checks. Below 2 it neither freezes
-/// nor kills at a time.
+/// The feature level that a shim reports in its greeting. A shim of the first release reports none,
+/// and has no streams, files or health checks. Below level 2, it can neither freeze nor kill at a
+/// deadline.
 pub const FEATURES: u32 = 2;
 
-/// Bytes of output or input in one frame.
+/// The most input or output in one frame.
 pub const PIECE_BYTES_MAX: usize = 32 * 1024;
 
-/// Message from the daemon to a shim.
+/// A message from the daemon to a shim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     /// Send this signal to the container's first process.
@@ -35,9 +34,9 @@ pub enum Request {
     Attach(Attach),
     /// Bytes for the program's standard input.
     Input(Vec<u8>),
-    /// There are no more.
+    /// Close the process's stdin.
     CloseInput,
-    /// The window of the program's terminal.
+    /// Resize the process's terminal.
     Resize { rows: u16, columns: u16 },
     /// A piece of a file that only the container may see; the last piece makes it whole.
     File(DataFilePiece),
@@ -50,26 +49,27 @@ pub enum Request {
     /// Kill the container at `at_ms` of the same clock, and keep it frozen from `pause_ms` on,
     /// unless told again. Zero means never. Earlier shims ignore `pause_ms`.
     KillAt { at_ms: u64, pause_ms: u64 },
-    /// Stop all processes until then, or until this connection ends.
+    /// Freeze all processes until this time, or until this connection closes.
     Freeze { until_ms: u64 },
-    /// Put off the end of this connection's freeze, if that has not come.
+    /// Extend this connection's freeze, unless it has already expired.
     KeepFrozen { until_ms: u64 },
     /// End this connection's freeze.
     Thaw,
 }
 
-/// Streams of a program that a connection asks for, and how it wants them.
+/// The streams that a connection attaches to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Attach {
     pub stdin: bool,
     pub stdout: bool,
     pub stderr: bool,
-    /// With what was written shortly before.
+    /// Also send the output that was written shortly before.
     pub recent: bool,
-    /// The program waits for a reader that does not keep up; else the reader misses some.
+    /// Block the process if this reader is too slow, instead of dropping output.
     pub lossless: bool,
 }
 
+/// A part of a secret or config.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DataFilePiece {
     /// Counted from zero, in the order of the launch record.
@@ -87,7 +87,7 @@ impl Debug for DataFilePiece {
     }
 }
 
-/// Message from a shim to every connected daemon. Each new connection is told the current state at
+/// A message from a shim to every connected daemon. A new connection is sent the current state at
 /// once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
@@ -101,24 +101,25 @@ pub enum Report {
     Exited { code: i32, oom: bool, at_ms: u64 },
     /// Bytes that the program wrote; sent on attached connections only.
     Output { stderr: bool, bytes: Vec<u8> },
-    /// So many bytes of the output were left out.
+    /// This many bytes of output were dropped.
     Lagged { bytes: u64 },
-    /// A check of the container's health has ended.
+    /// A health check has finished.
     Health(HealthReport),
-    /// Answer to `Freeze`: all stand still. To `Thaw`: they did until now.
+    /// The response to `Freeze` (all processes are frozen) and to `Thaw` (they stayed frozen until
+    /// now).
     Frozen(bool),
     /// The container has a time at which it is paused, and whether that time has come.
     WriteLimit { is_set: bool, is_reached: bool },
 }
 
-/// One check, and how things stand after it.
+/// The result of one health check, and the status after it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HealthReport {
     pub began_ms: u64,
     pub ended_ms: u64,
-    /// Zero: it works. -1: it took too long.
+    /// Zero means healthy, and -1 that the check timed out.
     pub code: i32,
-    /// Of those that count: within the start period none does before the first success.
+    /// Consecutive failures. During the start period, none count until the first success.
     pub failures_in_row: u32,
     pub ever_succeeded: bool,
     pub output: String,
@@ -139,7 +140,7 @@ pub enum FailureKind {
     Other,
 }
 
-/// The bytes are not a frame.
+/// The bytes are not a valid frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The peer is not a shim or a daemon of ours, or the stream is out of step.
@@ -153,7 +154,7 @@ pub enum FrameError {
     Text { kind: u8 },
 }
 
-/// Collects bytes until frames are whole. Holds at most one frame and one read.
+/// Buffers bytes until a frame is complete. It holds at most one frame plus one read.
 #[derive(Debug, Default)]
 pub struct Decoder {
     bytes: Vec<u8>,
@@ -164,12 +165,12 @@ impl Decoder {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// The next request; `None` when more bytes are needed. Unknown types are skipped.
+    /// Returns the next request, or `None` if more bytes are needed. Unknown types are skipped.
     pub fn next_request(&mut self) -> Result<Option<Request>, FrameError> {
         self.next_with(parse_request)
     }
 
-    /// The next report; `None` when more bytes are needed. Unknown types are skipped.
+    /// Returns the next report, or `None` if more bytes are needed. Unknown types are skipped.
     pub fn next_report(&mut self) -> Result<Option<Report>, FrameError> {
         self.next_with(parse_report)
     }
@@ -444,7 +445,7 @@ fn cut(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }
 
-/// Longest text in a frame; longer ones are cut.
+/// Longer strings are truncated.
 const TEXT_BYTES_MAX: usize = 16 * 1024;
 
 // Types are never used again for something else.

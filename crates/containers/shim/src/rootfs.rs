@@ -8,8 +8,8 @@ use nix::sched::{CloneFlags, unshare};
 
 use crate::launch::Launch;
 
-/// Leaves the daemon's mount namespace, so that what is mounted from now on is gone with this
-/// process. Unmounts of the daemon still arrive here.
+/// Leaves the daemon's mount namespace, so that later mounts disappear with this process. The
+/// daemon's unmounts still propagate here.
 pub(crate) fn leave_mount_namespace() -> io::Result<()> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     let flags = MsFlags::MS_REC | MsFlags::MS_SLAVE;

@@ -1,9 +1,8 @@
-//! Room of a fixed size for what a container writes to its own layer.
+//! Limits the size of a container's writable layer by keeping it in a loop-mounted file.
 //!
-//! Owns: a file that is mounted as a file system, which works on every disk of the host; quotas of
-//! projects, docker's way, need one that was made or mounted for them.
-//! Does not know: who made the file system in it.
-//! Invariant: mounted in this process's namespace only: the kernel frees the loop device with it.
+//! This works on any host file system, whereas Docker's project quotas need one that was set up for
+//! them. The file is mounted only in this process's namespace, so the kernel frees the loop device
+//! when the namespace goes away.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -15,7 +14,8 @@ use nix::mount::{MsFlags, mount};
 
 use crate::sys::check;
 
-/// Mounts the container's room, and answers where; without one, its directory is the place.
+/// Mounts the container's file system image, and returns the directory of its writable layer.
+/// Without an image, that is the container's directory.
 pub(crate) fn open(dir: &Path, access: Access) -> io::Result<PathBuf> {
     let (image, at) = (dir.join(crate::files::SPACE), dir.join(crate::files::SPACE_MOUNT));
     if !image.exists() {
@@ -46,8 +46,8 @@ pub(crate) fn open(dir: &Path, access: Access) -> io::Result<PathBuf> {
     Ok(at)
 }
 
-/// The kernel unmounts after the container's last process has ended, and only then has written all
-/// to the file.
+/// The kernel unmounts the image after the container's last process has exited, and only then is
+/// everything written to the file.
 fn wait_for_writer(image: &Path) -> io::Result<()> {
     let (image, deadline) = (image.canonicalize()?, Instant::now() + WRITER_TIMEOUT);
     let is_writer = |device: &Path| {
@@ -70,7 +70,7 @@ pub enum Access {
     Write,
 }
 
-/// A loop device of the file.
+/// Attaches the file to a free loop device.
 fn attach(file: &File, access: Access) -> io::Result<(File, PathBuf)> {
     let control = OpenOptions::new().read(true).write(true).open("/dev/loop-control")?;
     for _ in 0..TRIES_MAX {
@@ -100,9 +100,10 @@ const LOOP_CTL_GET_FREE: libc::c_ulong = 0x4C82;
 const LOOP_CONFIGURE: libc::c_ulong = 0x4C0A;
 const LO_FLAGS_READ_ONLY: u32 = 1;
 const LO_FLAGS_AUTOCLEAR: u32 = 4;
-/// A descriptor, a block size, 232 bytes of facts, and 64 for later.
+/// The size of `struct loop_config`: a descriptor, a block size, 232 bytes of info and 64 reserved
+/// bytes.
 const LOOP_CONFIG_WORDS: usize = (4 + 4 + 232 + 64) / 4;
-/// After two words, five long numbers and three more words.
+/// The index of `lo_flags`, which follows two words, five 64-bit numbers and three more words.
 const FLAGS_WORD: usize = 2 + 10 + 3;
 
 const TRIES_MAX: u32 = 64;

@@ -1,13 +1,11 @@
-//! The few raw system calls of the shim that nix has no safe form for.
+//! Safe wrappers for the raw system calls that `nix` does not cover.
 //!
-//! Owns: descriptors' duplication, process attributes, the thread count.
-//! Does not know: what they are for.
-//! Invariant: every descriptor made here is closed on exec.
+//! Every descriptor that is created here is closed on exec.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 
-/// An error unless this process has exactly one thread.
+/// Fails unless this process has exactly one thread.
 pub(crate) fn check_single_threaded() -> io::Result<()> {
     let threads = std::fs::read_dir("/proc/self/task")?.count();
     if threads == 1 {
@@ -33,14 +31,14 @@ pub(crate) fn null_onto(fd: RawFd) -> io::Result<()> {
     check(unsafe { libc::dup2(null.as_raw_fd(), fd) })
 }
 
-/// Makes `fd` also descriptor `number` (0, 1 or 2), which the program will have.
+/// Duplicates `fd` onto `number` (0, 1 or 2), where the executed program inherits it.
 pub(crate) fn duplicate_onto(fd: &OwnedFd, number: RawFd) -> io::Result<()> {
     // SAFETY: dup2 takes two numbers; the old one is a standard stream, which no object owns.
     check(unsafe { libc::dup2(fd.as_raw_fd(), number) })
 }
 
-/// Closes all descriptors from 3 on but those, whoever left them open. Of a process that drops none
-/// of the objects that owned them.
+/// Closes all descriptors from 3 up, except for `keep`. The caller must never drop the objects that
+/// owned them.
 pub(crate) fn close_all_but(keep: &[RawFd]) -> io::Result<()> {
     let mut keep: Vec<u32> = keep.iter().map(|fd| *fd as u32).collect();
     keep.sort_unstable();
@@ -73,7 +71,7 @@ fn close_each_but(keep: &[u32]) -> io::Result<()> {
     Ok(())
 }
 
-/// Copies extended attributes; a file system that has none takes none.
+/// Copies extended attributes, unless the file system does not support them.
 pub(crate) fn copy_attributes(from: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
     let (from, into) = (from.as_raw_fd(), into.as_raw_fd());
     let mut names = vec![0u8; ATTRIBUTE_BYTES_MAX];
@@ -104,7 +102,7 @@ pub(crate) fn copy_attributes(from: &OwnedFd, into: &OwnedFd) -> io::Result<()> 
 /// The kernel's limit for a list of names and for a value.
 const ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
 
-/// A descriptor of a process, which no later process with the same number takes over.
+/// Returns a descriptor for a process, which is unaffected by PID reuse.
 pub(crate) fn open_process(pid: i32) -> io::Result<OwnedFd> {
     // SAFETY: takes numbers.
     let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) } as libc::c_int;
@@ -113,20 +111,21 @@ pub(crate) fn open_process(pid: i32) -> io::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// The process that such a descriptor stands for; an error when it is gone.
+/// Returns the PID behind a pidfd, and fails if the process is gone.
 pub(crate) fn number_of(process: &OwnedFd) -> io::Result<i32> {
     let text = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", process.as_raw_fd()))?;
     let number = text.lines().find_map(|line| line.strip_prefix("Pid:")?.trim().parse().ok());
     number.filter(|pid| *pid > 0).ok_or_else(|| io::Error::from_raw_os_error(libc::ESRCH))
 }
 
-/// The name of NIS, which belongs to the same namespace as the host's.
+/// Sets the NIS domain name, which belongs to the UTS namespace.
 pub(crate) fn set_domain_name(name: &str) -> io::Result<()> {
     // SAFETY: the kernel reads as many bytes as the text has.
     check(unsafe { libc::setdomainname(name.as_ptr().cast(), name.len()) })
 }
 
-/// A copy of the mounts at a path, which stays in touch with them and can be mounted elsewhere.
+/// Returns a detached copy of the mounts at a path. It stays in their peer group, and can be
+/// mounted elsewhere.
 pub(crate) fn copy_mounts(source: &std::path::Path) -> io::Result<OwnedFd> {
     const OPEN_TREE_CLONE: libc::c_int = 1;
     let path = std::ffi::CString::new(source.as_os_str().as_encoded_bytes())?;
@@ -159,7 +158,7 @@ pub(crate) fn place_mounts(copy: &OwnedFd, at: &std::path::Path) -> io::Result<(
 
 const AT_RECURSIVE: libc::c_int = 0x8000;
 
-/// Makes a mount read-only with all below it.
+/// Makes a mount and its submounts read-only.
 pub(crate) fn set_read_only_below(target: &OwnedFd) -> io::Result<()> {
     const ATTRIBUTE_READ_ONLY: u64 = 1;
     // The kernel's structure: attributes to set, to clear, propagation, user namespace.
@@ -178,14 +177,14 @@ pub(crate) fn prctl(option: libc::c_int, value: libc::c_ulong) -> io::Result<()>
     check(unsafe { libc::prctl(option, value, 0, 0, 0) })
 }
 
-/// Names this process in `ps`; at most 15 bytes.
+/// Sets the name that `ps` shows for this process, of at most 15 bytes.
 pub(crate) fn set_name(name: &std::ffi::CStr) -> io::Result<()> {
     // SAFETY: the kernel copies up to 16 bytes of a string that ends with zero.
     check(unsafe { libc::prctl(libc::PR_SET_NAME, name.as_ptr(), 0, 0, 0) })
 }
 
-/// Gives back memory that only making the container needed: pages of the program file, which come
-/// back by themselves when they are touched again.
+/// Drops the pages of the binary that only starting the container needed. The kernel loads them
+/// again on demand.
 pub(crate) fn give_back_memory() {
     let Ok(smaps) = std::fs::read_to_string("/proc/self/smaps") else { return };
     for (start, end) in clean_file_mappings(&smaps) {
@@ -195,8 +194,8 @@ pub(crate) fn give_back_memory() {
     }
 }
 
-/// Ranges of private file mappings that cannot be written and hold no changed page. Relocated
-/// data is not writable either, but has changed pages.
+/// Returns the private, read-only file mappings that have no dirty pages. Relocated data is
+/// read-only too, but dirty.
 fn clean_file_mappings(smaps: &str) -> Vec<(usize, usize)> {
     let mut clean = Vec::new();
     let mut current = None;
@@ -219,7 +218,7 @@ fn clean_file_mappings(smaps: &str) -> Vec<(usize, usize)> {
     clean
 }
 
-/// The last error when a system call answered below zero.
+/// Turns a negative result of a system call into the last OS error.
 pub(crate) fn check(result: libc::c_int) -> io::Result<()> {
     if result < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }

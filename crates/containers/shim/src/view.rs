@@ -1,9 +1,8 @@
-//! The file tree of a container that does not run, for the daemon.
+//! Gives the daemon access to a container's files, even if it is not running.
 //!
-//! Owns: a mount namespace with the container's layers, volumes and binds.
-//! Does not know: what is read or written there.
-//! Invariant: nothing is mounted for anybody else, and all is gone with the view. Only a view for
-//! writing changes the container's layer; the caller keeps it from starting meanwhile.
+//! For a stopped container, the layers, volumes and bind mounts are mounted in a private namespace
+//! that disappears with the [`View`]. Only a writable view changes the container's layer, and the
+//! caller must keep the container from starting meanwhile.
 
 use std::fs::{self, File};
 use std::io;
@@ -20,21 +19,21 @@ use crate::rootfs::{leave_mount_namespace, mount_overlay};
 pub use crate::space::Access;
 use crate::{executor, files, space, volumes};
 
-/// Part of a container's files.
+/// Which of a container's files a view shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// Its own layer, with the marks of overlayfs.
+    /// Its writable layer, with overlayfs whiteouts.
     Layer,
-    /// All layers together.
+    /// All layers, merged.
     Rootfs,
-    /// All layers, with volumes and binds over them.
+    /// All layers, with volumes and bind mounts on top.
     Mounts(Access),
 }
 
 #[derive(Debug)]
 pub struct View {
     pub root: Root,
-    /// Keeps the mounts below the root in their places.
+    /// Keeps the mounts below the root alive.
     _namespace: Option<File>,
 }
 
@@ -47,7 +46,8 @@ impl View {
         Self::mounted(|| mount_scope(dir, scope))
     }
 
-    /// Mounts the layers of `launch` for writing to the upper directory in `dir`. Blocks.
+    /// Mounts the layers of `launch`, with the upper directory in `dir` as the writable layer.
+    /// Blocks.
     pub fn of_layers(dir: &Path, launch: &Launch) -> io::Result<Self> {
         // The root alone keeps its mount. The namespace would keep all others of the host, too.
         Self::mounted(|| mount_overlay(launch, dir, dir))
@@ -61,8 +61,8 @@ impl View {
         })
     }
 
-    /// Finds the same among the mounts of the container's first process and of its shim. The
-    /// caller checks afterwards that `pid` still is that process.
+    /// Opens the same view through the container's init process and its shim. The caller must check
+    /// afterwards that `pid` is still that process.
     pub fn of_running(dir: &Path, scope: Scope, pid: u32) -> io::Result<Self> {
         let below = match scope {
             Scope::Mounts(_) => None,
@@ -84,7 +84,7 @@ impl View {
     }
 }
 
-/// Gives the empty ones among the volumes of `launch` what its layers have at their targets.
+/// Fills the empty volumes of `launch` with the files that its layers have at their targets.
 pub fn fill_volumes(dir: &Path, launch: &Launch) -> io::Result<()> {
     in_own_mounts(|| {
         let root = Root::open(&mount_overlay(launch, &scratch(dir)?, dir)?)?;
@@ -103,7 +103,7 @@ fn in_own_mounts<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Re
     done.unwrap_or_else(|_| Err(io::Error::other("the thread that mounts has ended")))
 }
 
-/// Answers where the root is.
+/// Returns the path of the mounted root.
 fn mount_scope(dir: &Path, scope: Scope) -> io::Result<PathBuf> {
     let mut launch: Launch =
         safefs::read_record(&dir.join(files::LAUNCH))?.ok_or(io::ErrorKind::NotFound)?;
@@ -127,7 +127,7 @@ fn mount_scope(dir: &Path, scope: Scope) -> io::Result<PathBuf> {
     Ok(rootfs)
 }
 
-/// An upper directory in memory, which takes the mount points that a reader needs.
+/// Creates an upper directory in memory, for the mount points that a read-only view needs.
 fn scratch(dir: &Path) -> io::Result<PathBuf> {
     let at = dir.join("work");
     mount(Some("tmpfs"), &at, Some("tmpfs"), MsFlags::empty(), None::<&str>)?;

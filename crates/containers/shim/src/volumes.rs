@@ -1,11 +1,9 @@
-//! Volumes and images on their way into a container.
+//! Prepares a container's volumes and image mounts before its other mounts are made.
 //!
-//! Owns: filling an empty volume with what the image has at its place, folders of volumes, and
-//! mounts of other images.
-//! Does not know: which volumes there are.
-//! Invariant: every path is opened below its root by descriptor. Nothing that a container may have
-//! written is ever deleted or replaced: what an image has is copied to a folder of our own inside
-//! the volume first, and moved from there to where nothing is.
+//! An empty volume is filled with the files that the image has at its mount point. They are first
+//! copied to a hidden directory inside the volume, and then moved to names that are still free, so
+//! nothing that a container has written is ever deleted or replaced. Every path is opened by
+//! descriptor below its root.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
@@ -28,16 +26,16 @@ use crate::sys;
 
 const NONE: Option<&str> = None;
 
-/// In a volume while an image's content is on its way there: as long as it is being copied, and
-/// when all of it is there. Inside, as only there it is the same file system for sure.
+/// The names of the hidden directory while the copy is in progress, and once it is complete. It is
+/// inside the volume because only that guarantees the same file system.
 const COPYING: &str = ".shoal-copying";
 const COPIED: &str = ".shoal-copied";
 
-/// Beside a volume's content: shims of earlier releases emptied volumes that had this mark, whoever
-/// had written to them since.
+/// A marker next to a volume's files. Shims of earlier releases emptied a volume that had it, even
+/// if it had been written to since.
 const OLD_MARK: &str = "filling";
 
-/// Does what is to be done before the mounts of the configuration.
+/// Does everything that has to happen before the configuration's mounts.
 pub(crate) fn prepare(root: &Root, volumes: &[VolumeUse]) -> io::Result<()> {
     volumes.iter().try_for_each(|volume| {
         let done = || {
@@ -79,12 +77,13 @@ pub(crate) fn mount_images(layers_dir: &Path, images: &[ImageUse]) -> io::Result
     Ok(())
 }
 
-/// To be called among the host's mounts, for only there these are in touch with it.
+/// Call this in the host's mount namespace, where the copies join the host's peer groups.
 pub(crate) fn take_shared(sources: &[SharedSource]) -> io::Result<Vec<(OwnedFd, &Path)>> {
     sources.iter().map(|one| Ok((sys::copy_mounts(&one.source)?, one.at.as_path()))).collect()
 }
 
-/// Copies the mount of another container's `/dev/shm`, which only works from among its mounts.
+/// Copies the mount of another container's `/dev/shm`, which is possible only inside its mount
+/// namespace.
 pub(crate) fn take_shm(donor: &ProcessIdentity) -> io::Result<OwnedFd> {
     let own = File::open("/proc/self/ns/mnt")?;
     let theirs =
@@ -96,7 +95,7 @@ pub(crate) fn take_shm(donor: &ProcessIdentity) -> io::Result<OwnedFd> {
     copy
 }
 
-/// To be called among our own mounts.
+/// Call this in the shim's own mount namespace.
 pub(crate) fn place_shared(taken: Vec<(OwnedFd, &Path)>) -> io::Result<()> {
     taken.into_iter().try_for_each(|(copy, at)| {
         fs::create_dir_all(at)?;
@@ -104,7 +103,7 @@ pub(crate) fn place_shared(taken: Vec<(OwnedFd, &Path)>) -> io::Result<()> {
     })
 }
 
-/// Mounts a folder or file below a root at a path of ours, whatever links lie on the way.
+/// Bind-mounts a path below `root` at `at`, without following symlinks out of the root.
 fn bind_below(root: &Root, subpath: &Path, at: &Path) -> io::Result<()> {
     let source = root.open_at(subpath, OFlag::O_PATH).map_err(|error| {
         io::Error::new(error.kind(), format!("subpath {}: {}", subpath.display(), os_text(&error)))
@@ -120,8 +119,8 @@ fn bind_below(root: &Root, subpath: &Path, at: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// One shim at a time: several containers may begin with the same empty volume. What a killed one
-/// has left is copied anew, or moved on when it was whole.
+/// Takes a lock, because several containers may start with the same empty volume. If a killed shim
+/// left a copy behind, it is redone, or moved into place if it was complete.
 fn fill(root: &Root, volume: &VolumeUse) -> io::Result<()> {
     let holder =
         volume.path.parent().ok_or_else(|| io::Error::other("a volume without a place"))?;
@@ -162,13 +161,13 @@ fn unless_missing(done: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// A container that has the volume may put a link there, which would lead to the host's files.
+/// Does not follow a symlink, which another container could point at the host's files.
 fn open_folder(dir: &OwnedFd, name: impl AsRef<OsStr>) -> nix::Result<OwnedFd> {
     let flags = OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC | OFlag::O_DIRECTORY;
     openat(dir, name.as_ref(), flags, Mode::empty())
 }
 
-/// Copies a folder into the volume, under a name that says that all of it is there.
+/// Copies a directory into the volume, and renames it once it is complete.
 fn copy(from: &OwnedFd, into: &OwnedFd) -> io::Result<OwnedFd> {
     mkdirat(into, COPYING, Mode::from_bits_truncate(0o700))?;
     let folder = open_folder(into, COPYING)?;
@@ -182,8 +181,8 @@ fn copy(from: &OwnedFd, into: &OwnedFd) -> io::Result<OwnedFd> {
     Ok(folder)
 }
 
-/// Moves what was copied to its place, but for what has come there meanwhile, and gives the volume
-/// the owner and the mode of the image's folder.
+/// Moves the copied entries into the volume, except for names that have appeared meanwhile. The
+/// volume gets the owner and mode of the image's directory.
 fn place(copied: &OwnedFd, into: &OwnedFd) -> io::Result<()> {
     let like = fstat(copied)?;
     for name in names(copied)? {

@@ -1,16 +1,12 @@
-//! Spreading new connections evenly over backends, with the fewest changes.
+//! Assigns a service's backends to load balancer slots, evenly and with as few changes as possible.
 //!
-//! Owns: size classes, and which backend has which slots of a service.
-//! Does not know: addresses, services, how a slot is looked up.
-//! Invariant: every slot of a class has a backend, and the numbers of slots of any two backends
-//! differ by one at most.
-//!
-//! A service with n backends has n slots, one each, and a constant rule picks one of n at random.
-//! Above 64 there are few classes, and some backends have a slot more than others.
+//! A service with n backends has n slots, and a fixed nftables rule picks one of n at random. Above
+//! 64 backends, the slot count is rounded up to one of a few size classes. Every slot has a
+//! backend, and no backend has more than one slot more than another.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Numbers of slots that a service may have, ascending.
+/// The slot counts that a service may have, in ascending order.
 pub const CLASSES: &[u32] = &{
     let mut all = [0; 64 + LARGE.len()];
     let mut index = 0;
@@ -25,12 +21,12 @@ pub const CLASSES: &[u32] = &{
     all
 };
 
-/// Each at most half as large again as the one before, so that no backend gets more than twice
-/// what another one does.
+/// Each is at most 1.5 times the previous one, so no backend gets more than twice the share of
+/// another.
 const LARGE: [u32; 11] = [96, 128, 192, 256, 384, 512, 768, 1024, 1536, 2048, 3072];
 
-/// The smallest class with a slot for each; zero for none. Beyond the largest, the last backends
-/// get no new connections.
+/// Returns the smallest class with a slot for every backend, or zero if there are none. Backends
+/// beyond the largest class get no new connections.
 #[must_use]
 pub fn class_of(backends: usize) -> u32 {
     if backends == 0 {
@@ -40,16 +36,16 @@ pub fn class_of(backends: usize) -> u32 {
     fits.or(CLASSES.last()).copied().unwrap_or_default()
 }
 
-/// One change of a balancer's slots.
+/// One change to a load balancer's slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step<B> {
-    /// The slot leads there from now on.
+    /// The slot now leads to this backend.
     Set(usize, B),
-    /// The slot is not looked up any more.
+    /// The slot is no longer used.
     Clear(usize),
 }
 
-/// Gives the backends slots, moving as few as possible; answers what changed.
+/// Assigns slots to the backends, moving as few as possible, and returns the changes.
 pub fn rearrange<B: Ord + Clone>(slots: &mut Vec<B>, backends: &BTreeSet<B>) -> Vec<Step<B>> {
     let before = std::mem::take(slots);
     let class = class_of(backends.len()) as usize;
@@ -90,7 +86,8 @@ pub fn rearrange<B: Ord + Clone>(slots: &mut Vec<B>, backends: &BTreeSet<B>) -> 
     steps
 }
 
-/// Moves slots from those with the most to those with the fewest, while they differ by two.
+/// Moves slots from the backends with the most to those with the fewest, until they differ by at
+/// most one.
 fn level<'a, B: Ord>(slots: &mut [Option<&'a B>], mut load: BTreeSet<(usize, &'a B)>) {
     while let (Some(fewest), Some(most)) = (load.first().copied(), load.last().copied()) {
         if most.0 <= fewest.0 + 1 {

@@ -1,8 +1,7 @@
-//! Keys and values of filter elements, as the kernel compares them.
+//! Encodes the keys and values of nftables set elements as the kernel compares them.
 //!
-//! Owns: their bytes: each part padded to four bytes, in network order but for slots.
-//! Does not know: what a set is for.
-//! Invariant: equal meanings have equal bytes.
+//! Each part is padded to four bytes and is in network byte order, except for slot numbers. Equal
+//! values always have equal bytes.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -10,17 +9,17 @@ use std::ops::Deref;
 
 use types::PortProtocol;
 
-/// A key or value: the longest are pairs of an IPv6 address or a link's name. It stands where it
-/// is used, as there are hundreds of thousands of them.
+/// A key or a value, stored inline because there can be hundreds of thousands. The longest are
+/// pairs of IPv6 addresses or interface names.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Bytes {
-    /// Behind the length all are zero.
+    /// The bytes after `length` are zero.
     bytes: [u8; BYTES_MAX],
     length: u8,
 }
 
 impl Bytes {
-    /// `None`: no key or value of ours is so long.
+    /// Returns `None` if the bytes are longer than any of Shoal's keys or values.
     #[must_use]
     pub fn new(bytes: &[u8]) -> Option<Self> {
         let mut all = Self { bytes: [0; BYTES_MAX], length: bytes.len() as u8 };
@@ -43,7 +42,7 @@ impl fmt::Debug for Bytes {
     }
 }
 
-/// Parts of a key, one after another.
+/// Builds a concatenated key.
 #[derive(Debug)]
 pub(crate) struct Key(Bytes);
 
@@ -79,7 +78,7 @@ impl Key {
         self.push(&[high, low, 0, 0])
     }
 
-    /// As the kernel's number generator makes it: in the machine's order.
+    /// Appends a slot number in native byte order, as the kernel's `numgen` produces it.
     pub(crate) fn slot(self, slot: usize) -> Self {
         self.push(&(slot as u32).to_ne_bytes())
     }
@@ -89,7 +88,7 @@ impl Key {
         self.push(&[a, b, c, 0])
     }
 
-    /// A link's name has sixteen bytes.
+    /// Appends an interface name, which takes sixteen bytes.
     pub(crate) fn link(self, name: &str) -> Self {
         let mut bytes = [0; 16];
         let length = name.len().min(15);

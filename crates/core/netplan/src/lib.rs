@@ -1,11 +1,11 @@
-//! What the kernel of one node should hold, so that its containers reach what they may reach.
+//! Computes the network state that one node's kernel should have.
 //!
-//! Owns: routes, neighbours, forwarding entries and filter elements wanted in each namespace of the
-//! node, how new connections are spread, and the smallest change from one state to the next.
-//! Does not know: netlink, nftables' bytes, which namespace lies where.
-//! Invariant: the state wanted depends on the network map and the containers alone, never on the
-//! order of what was learned; only which slot a backend has in a balancer depends on what was
-//! before.
+//! From the managers' network map and the node's containers, the [`Planner`] derives the routes,
+//! neighbours, VXLAN forwarding entries and nftables set elements of each network namespace, and
+//! the smallest change from one state to the next. The `datapath` crate applies those changes.
+//!
+//! The desired state depends only on the network map and the containers, not on the order in which
+//! they were learned. The one exception is which load balancer slot a backend has.
 
 mod balance;
 mod keys;
@@ -43,11 +43,12 @@ pub use update::{Begun, ROUTES_AT_ONCE};
 pub mod link {
     pub const LOOPBACK: &str = "lo";
     pub const VXLAN: &str = "vx";
-    /// Of the mesh namespace, to the host.
+    /// The mesh namespace's link to the host.
     pub const UP: &str = "up";
-    /// Every container's begins so.
+    /// The prefix of every link to a container.
     pub const TASK_PREFIX: &str = "t";
-    /// Of the tunnel's namespace; generations of keys take turns.
+    /// The WireGuard devices in the tunnel namespace. Successive key generations alternate between
+    /// them.
     pub const TUNNELS: [&str; 2] = ["wg0", "wg1"];
 
     #[must_use]
@@ -58,23 +59,23 @@ pub mod link {
 
 /// Names of sets and maps, in the tables that the shell makes.
 pub mod set {
-    /// The size class of each virtual address; where each class leads, and each slot.
+    /// Maps each virtual IP to its size class.
     pub const VIP4: &str = "svc4";
     pub const VIP6: &str = "svc6";
-    /// The backend of a virtual address in each of its slots, where there are more.
+    /// Maps a virtual IP and a slot to a backend, for services that are too large for blocks.
     pub const BACKEND4: &str = "be4";
     pub const BACKEND6: &str = "be6";
     pub const CLASS: &str = "class";
     pub const SLOT: &str = "slot";
-    /// Up to so many backends of a virtual address stand in blocks, each of them with several. In
-    /// the kernel an entry takes little more memory for a block than for one address.
+    /// Up to this many slots of a virtual IP are packed into blocks of several backends. In the
+    /// kernel, an element for a block takes little more memory than one for a single address.
     pub const SLOTS_IN_BLOCKS: usize = 20;
     pub const PER_BLOCK4: usize = 5;
     pub const PER_BLOCK6: usize = 2;
     pub const BLOCKS4: [&str; SLOTS_IN_BLOCKS / PER_BLOCK4] = ["be4b0", "be4b1", "be4b2", "be4b3"];
     pub const BLOCKS6: [&str; SLOTS_IN_BLOCKS / PER_BLOCK6] =
         ["be6b0", "be6b1", "be6b2", "be6b3", "be6b4", "be6b5", "be6b6", "be6b7", "be6b8", "be6b9"];
-    /// Pairs of one and the same local address: a connection of a task to itself.
+    /// Pairs of identical local addresses, which match a task's connection to itself.
     pub const SELF4: &str = "hp4";
     pub const SELF6: &str = "hp6";
 
@@ -82,44 +83,44 @@ pub mod set {
     pub const PUBLISHED6: &str = "pub6";
     pub const TARGET4: &str = "pb4";
     pub const TARGET6: &str = "pb6";
-    /// Address, protocol and port of local tasks that other nodes may forward to.
+    /// The address, protocol and port of the local tasks that other nodes may forward to.
     pub const LOCAL4: &str = "local4";
     pub const LOCAL6: &str = "local6";
-    /// Link and address of each local container.
+    /// The link and address of each local container.
     pub const SOURCE4: &str = "src4";
     pub const SOURCE6: &str = "src6";
-    /// Links of containers that may reach the world.
+    /// The links of containers that may send outbound traffic.
     pub const OUTWARD: &str = "out";
-    /// Where an address of the node, with a port, leads: one container.
+    /// Maps an address and port of the node to a single container.
     pub const HELD4: &str = "held4";
     pub const HELD6: &str = "held6";
-    /// Ports of the mesh on some addresses only, and those addresses with them.
+    /// The mesh ports that are published on only some addresses.
     pub const NARROW: &str = "narrow";
     pub const OPEN4: &str = "open4";
     pub const OPEN6: &str = "open6";
-    /// Addresses of nodes.
+    /// The addresses of all nodes.
     pub const NODES4: &str = "nodes4";
     pub const NODES6: &str = "nodes6";
 
-    /// Ports of nodes that are no container's business.
+    /// The ports of nodes that containers must not reach.
     pub const GUARDED: &str = "guarded";
     pub const MANAGERS4: &str = "managers4";
     pub const MANAGERS6: &str = "managers6";
 
-    /// Published on every address of the host.
+    /// The ports that are published on all addresses of the host.
     pub const PORTS: &str = "ports";
-    /// On one, with the address of the mesh that it leads to.
+    /// Maps a port that is published on one address to the mesh address that serves it.
     pub const BOUND4: &str = "bound4";
     pub const BOUND6: &str = "bound6";
-    /// Links of the host's that are bridges of ours, of these the internal ones and those whose
-    /// traffic gets the host's address, and each with itself.
+    /// Shoal's bridges on the host. The next sets hold the internal bridges, the masqueraded ones,
+    /// and each bridge paired with itself.
     pub const BRIDGES: &str = "bridges";
     pub const CLOSED: &str = "closed";
     pub const MASKED: &str = "masked";
     pub const WITHIN: &str = "within";
-    /// VXLAN network identifiers of ours, and who may send with each.
+    /// Shoal's VXLAN network identifiers.
     pub const VNIS: &str = "vnis";
-    /// Those of them that the host neither takes nor sends: they are encrypted.
+    /// The VNIs of encrypted networks, which the host neither accepts nor sends in the clear.
     pub const SEALED: &str = "sealed";
     pub const MEMBERS4: &str = "members4";
     pub const MEMBERS6: &str = "members6";

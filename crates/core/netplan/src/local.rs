@@ -1,9 +1,7 @@
-//! Networks that the node has for itself: their subnets, and what the host lets pass.
+//! Plans the node's local networks: chooses their subnets, and fills the host firewall's sets for
+//! their bridges.
 //!
-//! Owns: the choice of subnets, and the elements of the host's table that are about bridges.
-//! Does not know: links, and who is on a network.
-//! Invariant: two networks of the node have no address in common, and what is chosen for one
-//! overlaps with nothing that the host has a route to.
+//! Two local networks never overlap, and a chosen subnet overlaps none of the host's routes.
 
 use std::collections::BTreeMap;
 
@@ -17,29 +15,27 @@ use crate::plan::{All, Planner, Scope};
 use crate::set;
 use crate::state::{Changes, DesiredState, Elements, Value};
 
-/// A bridge in the host's namespace, as its table sees it.
+/// How the host's firewall treats a bridge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bridge {
-    /// `true` if packets that leave through the host get the host's address.
+    /// Outbound traffic is masqueraded with the host's address.
     pub masquerades: bool,
-    /// Nothing leaves, and nothing comes in.
+    /// No traffic leaves or enters the network.
     pub internal: bool,
 }
 
-/// Networks and routes that the subnets of a new network must not overlap.
+/// The networks and routes that a new network must not overlap.
 #[derive(Clone, Debug, Default)]
 pub struct Surroundings<'a> {
     pub networks: Vec<&'a LocalNetwork>,
-    /// Routes of the host and of overlays, with what they are called.
+    /// The routes of the host and of overlay networks, each with a name for error messages.
     pub routes: Vec<(IpNet, String)>,
-    /// Where IPv6 subnets are cut of: /48.
+    /// The /48 that IPv6 subnets are allocated from.
     pub v6: Ipv6Net,
 }
 
-/// The subnets of a new network: those asked for, and chosen ones where nobody said.
-///
-/// # Errors
-/// When one overlaps with another network or a route, or none is free.
+/// Returns the subnets of a new network, and allocates those that the user did not specify. Fails
+/// if one overlaps another network or a route, or if none is free.
 pub fn choose_subnets(spec: &NetworkSpec, around: &Surroundings<'_>) -> Result<Vec<Subnet>, Fault> {
     let mut all = Vec::new();
     for family in Family::ALL.into_iter().filter(|family| spec.wants(*family)) {
@@ -87,8 +83,9 @@ fn is_free(net: IpNet, around: &Surroundings<'_>) -> bool {
         && !around.routes.iter().any(|(route, _)| nets_overlap(*route, net))
 }
 
-/// Docker's default pools and a small one more, cut into 304 subnets of /20: a bridge has 1,023
-/// ports at most. The network `bridge` gets docker's subnet, which people have in their settings.
+/// Returns Docker's default pools and one small extra pool, split into 304 subnets of /20, since a
+/// bridge has at most 1,023 ports. The `bridge` network gets Docker's subnet, which people have in
+/// their configurations.
 fn candidates(spec: &NetworkSpec, family: Family, v6: Ipv6Net) -> Box<dyn Iterator<Item = IpNet>> {
     let v4 = |a, b, c, length| {
         let net = ipnet::Ipv4Net::new([a, b, c, 0].into(), length);
@@ -106,11 +103,11 @@ fn candidates(spec: &NetworkSpec, family: Family, v6: Ipv6Net) -> Box<dyn Iterat
     }
 }
 
-/// More than networks of a node.
+/// More than the number of networks that a node can have.
 const V6_MAX: usize = 4_096;
 
 impl Planner {
-    /// Bars containers on bridges from all that containers of the mesh must not reach.
+    /// Blocks containers on bridges from everything that containers on the mesh must not reach.
     pub(crate) fn guard_bridges(&mut self, all: &mut All) {
         let changes = all.entry(Scope::Host).or_default();
         for set in GUARDING {
@@ -127,7 +124,7 @@ impl Planner {
         &self.bridges
     }
 
-    /// The bridges of the node's own networks.
+    /// Sets the bridges of the node's local networks.
     pub fn set_bridges(&mut self, bridges: BTreeMap<String, Bridge>) -> All {
         let mut all = All::new();
         if self.bridges != bridges {
@@ -140,7 +137,7 @@ impl Planner {
     }
 }
 
-/// Sets of what no container may reach.
+/// The sets that list what containers must not reach.
 const GUARDING: [&str; 5] =
     [set::GUARDED, set::MANAGERS4, set::MANAGERS6, set::NODES4, set::NODES6];
 

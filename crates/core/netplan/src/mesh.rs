@@ -1,9 +1,8 @@
-//! The mesh of one node: published ports, the way out of its containers, and the host's part.
+//! Plans a node's routing mesh: published ports, outbound traffic of containers, and the host's
+//! nftables table.
 //!
-//! Owns: the state of the mesh namespace and of the host's table.
-//! Does not know: how a port is reserved, which containers there are.
-//! Invariant: what the host hands to the mesh is what is published and not unavailable; whether
-//! anything answers there is the mesh's matter.
+//! The host forwards a port to the mesh namespace if it is published and not taken by another
+//! process. Whether a task answers on it is decided inside the mesh.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -21,7 +20,8 @@ use crate::plan::{LocalContainer, LocalLink};
 use crate::state::{Changes, DesiredState, Elements, RouteKey, RouteTo, Value};
 use crate::{link, set};
 
-/// Addresses between the mesh and its host, and of containers without one on the ingress network.
+/// The subnets for the link between the mesh and the host, and for containers that have no address
+/// on the ingress network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MeshLinks {
     pub v4: Ipv4Net,
@@ -39,7 +39,7 @@ impl MeshLinks {
         offset_v4(self.v4, 2)
     }
 
-    /// The next hop of containers.
+    /// Returns the default gateway of containers.
     #[must_use]
     pub fn gateway_v4(&self) -> Ipv4Addr {
         offset_v4(self.v4, 5)
@@ -60,13 +60,13 @@ impl MeshLinks {
         offset_v6(self.v6, 5)
     }
 
-    /// The IPv6 address of the container that has this IPv4 one.
+    /// Returns the IPv6 address of the container with this IPv4 address.
     #[must_use]
     pub fn companion(&self, v4: Ipv4Addr) -> Ipv6Addr {
         offset_v6(self.v6, v4.to_bits().wrapping_sub(self.v4.network().to_bits()))
     }
 
-    /// The lowest address that nobody has.
+    /// Returns the lowest address that is not taken.
     #[must_use]
     pub fn free(&self, taken: &BTreeSet<Ipv4Addr>) -> Option<Ipv4Addr> {
         let mut hosts = self.v4.hosts().skip(7);
@@ -75,7 +75,7 @@ impl MeshLinks {
         hosts.find(|address| !taken.contains(address) && !is_alias(*address))
     }
 
-    /// The host's own, too, by which it sends to the others.
+    /// Also true for the host's own address, through which it reaches the aliases.
     #[must_use]
     pub fn is_alias(&self, address: IpAddr) -> bool {
         let (v6, address) = (address.is_ipv6(), Some(address));
@@ -83,8 +83,9 @@ impl MeshLinks {
         first.is_some() && (first..=last).contains(&address)
     }
 
-    /// By which the mesh knows one address of the host among the others: the host sends there what
-    /// comes to ports that only this address has. Number zero is the host's own.
+    /// Returns the address by which the mesh tells one of the host's addresses from the others. The
+    /// host forwards ports that are published on only that address to it. Number zero is the host
+    /// itself.
     pub(crate) fn alias(&self, number: usize, v6: bool) -> Option<IpAddr> {
         match v6 {
             false => self.alias_v4(number).map(IpAddr::V4),
@@ -92,7 +93,7 @@ impl MeshLinks {
         }
     }
 
-    /// The last addresses of the subnet; `None` where it is too small for them.
+    /// Aliases are the last addresses of the subnet. Returns `None` if it is too small.
     fn alias_v4(&self, number: usize) -> Option<Ipv4Addr> {
         let net = Ipv4Net::new(self.v4.broadcast(), ALIAS_PREFIX_V4).ok()?;
         let is_large = self.v4.prefix_len() + 2 <= ALIAS_PREFIX_V4;
@@ -100,11 +101,11 @@ impl MeshLinks {
     }
 }
 
-/// Addresses of one host that have ports of their own; more have none.
+/// How many addresses of one host can have their own published ports.
 pub(crate) const ALIASES_MAX: usize = 29;
 const ALIAS_PREFIX_V4: u8 = 27;
 const ALIAS_PREFIX_V6: u8 = 120;
-/// Far from the companions of IPv4 addresses in a subnet of the usual size.
+/// Far away from the addresses that are paired with IPv4 ones, in a subnet of the usual size.
 const ALIAS_V6: u32 = 0xff01;
 
 fn offset_v4(net: Ipv4Net, offset: u32) -> Ipv4Addr {
@@ -115,16 +116,16 @@ fn offset_v6(net: Ipv6Net, offset: u32) -> Ipv6Addr {
     Ipv6Addr::from_bits(net.network().to_bits().wrapping_add(u128::from(offset)))
 }
 
-/// A published one.
+/// A published port.
 type Port = (PortProtocol, u16);
 
-/// The mesh namespace.
+/// The desired state of the mesh namespace.
 #[derive(Clone, Debug)]
 pub(crate) struct Mesh {
     pub(crate) fabric: Fabric,
     /// Ports published by each service.
     published: BTreeMap<ServiceId, BTreeSet<Port>>,
-    /// Ports of the node that lead to one container each.
+    /// The node's ports that each lead to a single container.
     single: BTreeSet<Port>,
     /// Addresses and ports that other nodes may reach at each task of this node.
     targets: BTreeMap<TaskId, BTreeSet<(IpAddr, PortProtocol, u16)>>,
@@ -166,7 +167,7 @@ impl Mesh {
         mesh
     }
 
-    /// The way back of what other nodes sent here, once there is an ingress network.
+    /// Sets the route for replies to traffic from other nodes, once there is an ingress network.
     pub(crate) fn set_return(&mut self, present: bool, changes: &mut Changes) {
         let wanted = &mut self.fabric.wanted;
         for net in [DEFAULT_V4, DEFAULT_V6] {
@@ -177,7 +178,7 @@ impl Mesh {
         wanted.neighbour(link::VXLAN, RETURN_HOP.into(), hardware, changes);
     }
 
-    /// Takes from a service the ports that it does not publish any more.
+    /// Removes the ports that a service no longer publishes.
     pub(crate) fn withdraw(&mut self, table: &Table, service: ServiceId, changes: &mut Changes) {
         let Some(before) = self.published.remove(&service) else { return };
         let now: BTreeSet<Port> = published_by(table, service).map(number_of_port).collect();
@@ -189,8 +190,7 @@ impl Mesh {
         }
     }
 
-    /// Balances the published ports of a service over its tasks that serve. To be called after
-    /// `withdraw`.
+    /// Balances a service's published ports over its serving tasks. Call `withdraw` first.
     pub(crate) fn publish(&mut self, table: &Table, service: ServiceId, changes: &mut Changes) {
         let mut now = BTreeSet::new();
         for port in published_by(table, service) {
@@ -204,7 +204,7 @@ impl Mesh {
         }
     }
 
-    /// A container's port stays the container's.
+    /// Does nothing if a single container has the port.
     fn lead_if_free(
         &mut self,
         port: Port,
@@ -230,7 +230,7 @@ impl Mesh {
         }
     }
 
-    /// Opens a task of this node to other nodes, at the published targets of its service.
+    /// Lets other nodes reach a local task on the target ports that its service publishes.
     pub(crate) fn open_targets(
         &mut self,
         table: Option<&Table>,
@@ -264,7 +264,7 @@ impl Mesh {
         }
     }
 
-    /// A container's end of its link to the mesh.
+    /// Adds a container's link to the mesh.
     pub(crate) fn admit(&mut self, end: &LocalLink, outward: bool, changes: &mut Changes) {
         let wanted = &mut self.fabric.wanted;
         for address in addresses(end.v4, end.v6) {
@@ -286,8 +286,8 @@ impl Mesh {
         wanted.delete(set::OUTWARD, Key::new().link(&end.link).done(), &mut changes.edits);
     }
 
-    /// Updates the port mappings that lead to one container each, from addresses of the node with a
-    /// port and from the aliases of those addresses.
+    /// Updates the mappings from the node's addresses and their aliases, with a port, to single
+    /// containers.
     pub(crate) fn hold(
         &mut self,
         held: impl Iterator<Item = (PortBinding, Option<IpAddr>, IpAddr, u16)>,
@@ -306,7 +306,8 @@ impl Mesh {
         self.fabric.wanted.sync(set::HELD6, v6, &mut changes.edits);
     }
 
-    /// Ports of the mesh that some addresses of nodes have only: containers find them there.
+    /// Sets the mesh ports that are published on only some of a node's addresses, so that
+    /// containers find them there.
     pub(crate) fn narrow(&mut self, bound: &BTreeSet<PortBinding>, changes: &mut Changes) {
         let (mut ports, mut v4, mut v6) = (Elements::new(), Elements::new(), Elements::new());
         for binding in bound {
@@ -322,7 +323,7 @@ impl Mesh {
         self.fabric.wanted.sync(set::OPEN6, v6, &mut changes.edits);
     }
 
-    /// The node's own port that leads to one container; `None`: to nothing any more.
+    /// Forwards one of the node's ports to a single container, or with `None` stops doing so.
     pub(crate) fn lead_host_port(
         &mut self,
         protocol: PortProtocol,
@@ -344,13 +345,13 @@ impl Mesh {
         };
     }
 
-    /// The service that publishes a port.
+    /// Returns the service that publishes a port.
     pub(crate) fn publisher(&self, protocol: PortProtocol, port: u16) -> Option<ServiceId> {
         let mut all = self.published.iter();
         all.find(|(_, ports)| ports.contains(&(protocol, port))).map(|(service, _)| *service)
     }
 
-    /// Bars containers from the managers, and from further `ports` of nodes.
+    /// Blocks containers from the managers, and from the given `ports` of all nodes.
     pub(crate) fn guard(
         &mut self,
         managers: &BTreeSet<SocketAddr>,
@@ -369,7 +370,7 @@ impl Mesh {
         self.fabric.wanted.sync(set::MANAGERS6, v6, &mut changes.edits);
     }
 
-    /// Addresses by which containers may reach the ports of nodes.
+    /// Sets the addresses at which containers may reach the ports of nodes.
     pub(crate) fn name_nodes<'a>(
         &mut self,
         peers: impl Iterator<Item = &'a PeerPart>,
@@ -389,7 +390,7 @@ impl Mesh {
     }
 }
 
-/// The host's table.
+/// The desired contents of the host's nftables table.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Host {
     pub(crate) wanted: DesiredState,
@@ -397,7 +398,7 @@ pub(crate) struct Host {
     pub(crate) bindings: BTreeSet<PortBinding>,
     links: Option<MeshLinks>,
     gateway: String,
-    /// Addresses of the host that have ports of their own, by number.
+    /// The host's addresses that have their own published ports, by alias number.
     aliases: BTreeMap<IpAddr, usize>,
 }
 
@@ -416,7 +417,7 @@ impl Host {
         host
     }
 
-    /// Admits packets on the VXLAN port that `peer` sends for network `vni`.
+    /// Accepts VXLAN packets that `peer` sends for the network `vni`.
     pub(crate) fn admit(&mut self, vni: u32, peer: IpAddr, changes: &mut Changes) {
         let (set, key) = member_key(vni, peer);
         self.wanted.put(set, key, Value::Member, &mut changes.edits);
@@ -435,8 +436,7 @@ impl Host {
         }
     }
 
-    /// Gives each of these addresses of the host an alias, as far as they reach; those that have
-    /// one keep it.
+    /// Gives each of these host addresses an alias while there are any left. Existing aliases stay.
     pub(crate) fn name_aliases(&mut self, bound: &BTreeSet<IpAddr>, changes: &mut Changes) {
         let gone: Vec<IpAddr> =
             self.aliases.keys().filter(|address| !bound.contains(address)).copied().collect();
@@ -469,13 +469,13 @@ impl Host {
         }
     }
 
-    /// `None`: this address has no ports of its own, or there are too many that do.
+    /// Returns `None` if the address has no ports of its own, or too many addresses do.
     pub(crate) fn alias(&self, address: IpAddr) -> Option<IpAddr> {
         self.links?.alias(*self.aliases.get(&address)?, address.is_ipv6())
     }
 
-    /// Publishes all bindings but those that somebody else holds: those that are held by one
-    /// container at the alias of their address, all others at the mesh's own.
+    /// Publishes all bindings that no other process holds. Those of a single container go to the
+    /// alias of their address, and the others to the mesh's own address.
     pub(crate) fn publish(
         &mut self,
         bindings: BTreeSet<PortBinding>,
@@ -508,8 +508,8 @@ impl Host {
     }
 }
 
-/// Returns the bindings of a port that is published on `host`: one address, those of a link, or
-/// all. A link that does not exist has none.
+/// Returns the bindings of a port that is published on `host`, which names one address, an
+/// interface or all addresses. A missing interface has none.
 pub(crate) fn bindings_of(
     protocol: PortProtocol,
     port: u16,
@@ -526,13 +526,13 @@ pub(crate) fn bindings_of(
     }
 }
 
-/// Neither an address nor a link.
+/// Returns `true` if `host` names neither an address nor an interface.
 pub(crate) fn is_everywhere(host: &str) -> bool {
     let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
     host.is_empty() || address.is_ok_and(|address| address.is_unspecified())
 }
 
-/// Every port of a mesh that the services of a table publish.
+/// Returns all mesh ports that the services of a network publish.
 pub(crate) fn mesh_ports(table: &Table) -> impl Iterator<Item = &PortPart> + '_ {
     table.services.values().flat_map(|service| service.ports.iter().filter(|port| is_mesh(port)))
 }
@@ -550,7 +550,7 @@ fn is_mesh(port: &PortPart) -> bool {
     port.mode == PublishMode::Ingress && port.published != 0
 }
 
-/// Local ends of containers' links, with the mesh's first.
+/// Returns the node's end of a container's link to the mesh.
 pub(crate) fn mesh_end(container: &LocalContainer) -> Option<&LocalLink> {
     container.link(None)
 }
@@ -578,5 +578,5 @@ pub(crate) fn member_key(vni: u32, peer: IpAddr) -> (&'static str, Bytes) {
 const DEFAULT_V4: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::UNSPECIFIED, 0));
 const DEFAULT_V6: IpNet = IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::UNSPECIFIED, 0));
 
-/// Of what goes back to another node.
+/// The routing table for replies to other nodes.
 pub const RETURN_TABLE: u32 = 100;

@@ -1,8 +1,6 @@
-//! What the managers said of the networks, as tables.
+//! Indexes the managers' network map by network: its peers, services and endpoints.
 //!
-//! Owns: the parts of each network, and what an update touches.
-//! Does not know: what is made of them.
-//! Invariant: a full update leaves exactly its own parts.
+//! After a full update, the tables contain exactly what that update listed.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +10,7 @@ use types::{
     ServicePart, TaskId,
 };
 
-/// The parts of one network.
+/// What the managers have reported about one network.
 #[derive(Clone, Debug)]
 pub(crate) struct Table {
     pub(crate) part: NetworkPart,
@@ -48,13 +46,13 @@ impl Table {
         self.suspected.contains(&part.number)
     }
 
-    /// Suspicion does not count for a service that would have nobody left.
+    /// Suspicion is ignored for a service that would otherwise have no task left.
     pub(crate) fn counts_all(&self, service: ServiceId) -> bool {
         let mut serving = self.endpoints_of(service).filter(|part| part.serving);
         self.suspected.is_empty() || serving.all(|part| self.is_suspected(part))
     }
 
-    /// The tasks of a service as they take new connections.
+    /// Returns a service's tasks, with suspicion applied to whether they take new connections.
     pub(crate) fn judged(&self, service: ServiceId) -> Vec<EndpointPart> {
         let all = self.counts_all(service);
         let judged = |part: &EndpointPart| EndpointPart {
@@ -77,7 +75,7 @@ impl Table {
         Some(gone)
     }
 
-    /// Answers what was there before.
+    /// Returns the previous entry.
     pub(crate) fn put_endpoint(&mut self, part: EndpointPart) -> Option<EndpointPart> {
         let before = self.remove_endpoint(part.task);
         if let Some(service) = part.service {
@@ -88,7 +86,7 @@ impl Table {
     }
 }
 
-/// A full update as an increment: with the removal of all that it does not name.
+/// Turns a full update into an incremental one that removes everything it does not list.
 pub(crate) fn as_increment<'a>(
     tables: &BTreeMap<NetworkId, &Table>,
     update: &'a NetworkMapUpdate,

@@ -1,9 +1,7 @@
-//! Hardware and link addresses, made of the number of a node.
+//! Derives MAC addresses, next hops and connection marks from a node's 24-bit number.
 //!
-//! Owns: how 24 bits become addresses, and the mark of a connection that came through another node.
-//! Does not know: underlay addresses; they may change, these do not.
-//! Invariant: the last four bytes of a node's hardware address are the mark of its connections, so
-//! that marks become addresses, and addresses marks, by copying.
+//! Unlike the node's underlay address, these never change. The last four bytes of a node's MAC
+//! address equal the mark of its connections, so nftables can convert between them by copying.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -11,27 +9,27 @@ use ipnet::Ipv6Net;
 
 use crate::state::Hardware;
 
-/// Of the node's end of every VXLAN device; locally administered.
+/// Returns the locally administered MAC address of a node's VXLAN devices.
 #[must_use]
 pub const fn node_hardware(number: u32) -> Hardware {
     let [_, a, b, c] = number.to_be_bytes();
     [0x02, 0x53, (MARK >> 24) as u8, a, b, c]
 }
 
-/// The mark of connections that the node with this number sent here.
+/// Returns the mark of connections that this node forwarded here.
 #[must_use]
 pub const fn mark_of(number: u32) -> u32 {
     MARK | number & 0x00ff_ffff
 }
 
-/// The next hop that stands for a node, for both families.
+/// Returns the next hop that represents a node, for both address families.
 #[must_use]
 pub const fn link_v6(number: u32) -> Ipv6Addr {
     let [_, a, b, c] = number.to_be_bytes();
     Ipv6Addr::new(0xfe80, 0, 0, 0, 0x0053, 0, a as u16, (b as u16) << 8 | c as u16)
 }
 
-/// The number of the node that an address stands for.
+/// Returns the number of the node that a next hop represents.
 #[must_use]
 pub fn number_of(link: Ipv6Addr) -> Option<u32> {
     let [.., a, b, c] = link.octets();
@@ -39,22 +37,23 @@ pub fn number_of(link: Ipv6Addr) -> Option<u32> {
     (number != 0 && link == link_v6(number)).then_some(number)
 }
 
-/// Where ICMP errors of a node come from. Nobody routes this range, and no packet with such a
-/// destination leaves a sandbox.
+/// Returns the source address of a node's ICMP errors. This range is never routed, and no packet
+/// for it leaves a sandbox.
 #[must_use]
 pub const fn link_v4(number: u32) -> Ipv4Addr {
     let [_, a, b, c] = number.to_be_bytes();
     Ipv4Addr::new(240, a, b, c)
 }
 
-/// A node's address inside the tunnel of encrypted networks; its namespace holds no others.
+/// Returns a node's address inside the WireGuard tunnel. The tunnel's namespace has no other
+/// addresses.
 #[must_use]
 pub const fn tunnel_v4(number: u32) -> Ipv4Addr {
     let [_, a, b, c] = number.to_be_bytes();
     Ipv4Addr::new(10, a, b, c)
 }
 
-/// Of a container's own end of a link.
+/// Returns the MAC address of a container's interface.
 #[must_use]
 pub fn task_hardware(v4: Option<Ipv4Addr>, v6: Option<Ipv6Addr>) -> Hardware {
     let tail = match (v4, v6) {
@@ -68,23 +67,25 @@ pub fn task_hardware(v4: Option<Ipv4Addr>, v6: Option<Ipv6Addr>) -> Hardware {
     [0x02, 0x42, tail[0], tail[1], tail[2], tail[3]]
 }
 
-/// Upper byte of every mark that Shoal sets on connections and packets.
+/// The upper byte of every mark that Shoal sets on connections and packets.
 pub const MARK: u32 = 0x0100_0000;
 pub const MARK_MASK: u32 = 0xff00_0000;
 
-/// Of our end of every link to a container; each sees its own only.
+/// The MAC address of the node's end of every link to a container. Each container sees only its own
+/// link.
 pub const GATEWAY_HARDWARE: Hardware = [0x02, 0x53, 0x68, 0x6f, 0x61, 0x6c];
 
-/// Of the ends of the link between host and mesh.
+/// The MAC address of the host's end of its link to the mesh.
 pub const HOST_HARDWARE: Hardware = [0x02, 0x53, 0x68, 0x6f, 0x00, 0x01];
 pub const MESH_HARDWARE: Hardware = [0x02, 0x53, 0x68, 0x6f, 0x00, 0x02];
 
-/// All that [`link_v6`] makes: nodes answer each other's probes on the device itself.
+/// Contains every address that [`link_v6`] returns. Nodes answer each other's probes directly on
+/// the device.
 pub(crate) const LINK_NET: Ipv6Net =
     Ipv6Net::new_assert(Ipv6Addr::new(0xfe80, 0, 0, 0, 0x0053, 0, 0, 0), 96);
 
-/// A next hop that no node has: packets to it get the hardware address of their mark on their way
-/// out.
+/// A next hop that no node has. Packets for it get the MAC address that their mark encodes on the
+/// way out.
 pub const RETURN_HOP: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0x0053, 0xffff, 0, 0);
 pub const RETURN_HARDWARE: Hardware = [0x02, 0x53, 0xff, 0xff, 0xff, 0xff];
 

@@ -1,9 +1,8 @@
-//! One network on one node: who is where, and what virtual addresses lead to.
+//! Plans one overlay network on one node: its routes, neighbours, VXLAN forwarding entries and load
+//! balancers.
 //!
-//! Owns: routes, neighbours and forwarding entries of a network's namespace; its balancers.
-//! Does not know: containers' own namespaces; published ports.
-//! Invariant: an address of a container of this node leads to its link, whatever the network map
-//! says of it; a network has elements of balancers only once it had a virtual address.
+//! The address of a local container always leads to its link, whatever the network map says. A
+//! network gets load balancer elements only once it has had a virtual IP.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -20,19 +19,19 @@ use crate::numbers::{LINK_NET, link_v4, link_v6, node_hardware};
 use crate::state::{Changes, DesiredState, Edit, Hardware, RouteKey, RouteTo, Value};
 use crate::{link, set};
 
-/// Address and port that a balancer sends new connections to.
+/// An address and port that a load balancer sends new connections to.
 pub(crate) type Backend = (IpAddr, u16);
 
-/// Balanced destination of new connections: a virtual address or a port of this node.
+/// A load-balanced destination: a virtual IP, or a port of this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Front {
     Virtual(IpAddr),
-    /// For IPv6 or not, a port of this node.
+    /// A port of this node, for IPv6 or IPv4.
     Port(bool, PortProtocol, u16),
 }
 
 impl Front {
-    /// Of the classes.
+    /// Returns the map that holds the size class.
     fn classes(self) -> &'static str {
         match self {
             Self::Virtual(IpAddr::V4(_)) => set::VIP4,
@@ -42,8 +41,8 @@ impl Front {
         }
     }
 
-    /// The sets of the blocks that so many slots stand in, and how many in each; `None`: each slot
-    /// is an element.
+    /// Returns the sets that hold this many slots in blocks, and the slots per block. `None` means
+    /// that each slot is its own element.
     fn blocks(self, slots: usize) -> Option<(&'static [&'static str], usize)> {
         match self {
             Self::Virtual(_) if slots > set::SLOTS_IN_BLOCKS => None,
@@ -53,7 +52,7 @@ impl Front {
         }
     }
 
-    /// The set of slots that are elements.
+    /// Returns the map that has one element per slot.
     fn slots(self) -> &'static str {
         match self {
             Self::Virtual(IpAddr::V4(_)) => set::BACKEND4,
@@ -79,12 +78,12 @@ impl Front {
     }
 }
 
-/// The slots of all fronts of one namespace.
+/// The slots of all frontends of one namespace.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Balancers(BTreeMap<Front, Vec<Backend>>);
 
 impl Balancers {
-    /// Spreads what comes to `front` over the backends; none: nothing leads there any more.
+    /// Balances `front` over the backends. Without backends, the frontend is removed.
     pub(crate) fn spread(
         &mut self,
         front: Front,
@@ -116,8 +115,8 @@ impl Balancers {
     }
 }
 
-/// A place that has no slot leads where another one of the block does: who chose among more slots
-/// a moment ago finds a backend there.
+/// Unused places of a block repeat another of its backends, so a packet that picked a slot of the
+/// previous, larger class still finds one.
 fn put_blocks(
     front: Front,
     (sets, size): (&'static [&'static str], usize),
@@ -172,30 +171,30 @@ fn clear(
     }
 }
 
-/// A container's end of a network on this node.
+/// The node's end of a local container's link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct End {
     pub(crate) link: String,
     pub(crate) hardware: Hardware,
 }
 
-/// One namespace's part of one network.
+/// The desired state of one network in its namespace.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fabric {
     pub(crate) wanted: DesiredState,
     pub(crate) balancers: Balancers,
-    /// Something is balanced here, or was.
+    /// The network has, or has had, a load balancer.
     balanced: bool,
-    /// Own number; the VXLAN device is there.
+    /// This node's number. Once it is set, the VXLAN device exists.
     number: Option<u32>,
     remote: BTreeMap<IpAddr, u32>,
     local: BTreeMap<IpAddr, End>,
-    /// Of peers that take less than the network's.
+    /// The MTUs of peers that support less than the network's.
     mtus: BTreeMap<u32, u32>,
 }
 
 impl Fabric {
-    /// Gateways, refusals, and this node's own addresses on the network.
+    /// Adds the gateways, the unreachable routes and this node's own addresses.
     pub(crate) fn lay(&mut self, part: &NetworkPart, own: u32, changes: &mut Changes) {
         if let Some(before) = self.number
             && before != own
@@ -212,7 +211,7 @@ impl Fabric {
         }
     }
 
-    /// One that balances from its beginning, by ports.
+    /// Creates a plan that balances ports from the start.
     pub(crate) fn balancing() -> Self {
         Self { balanced: true, ..Self::default() }
     }
@@ -221,8 +220,8 @@ impl Fabric {
         self.balanced
     }
 
-    /// Prepares for the first virtual address. What is prepared stays, as connections that came
-    /// through an address outlive it.
+    /// Prepares for the first virtual IP. This is never undone, because connections outlive the
+    /// address that they came through.
     pub(crate) fn balance(&mut self, changes: &mut Changes) {
         if std::mem::replace(&mut self.balanced, true) {
             return;
@@ -235,7 +234,7 @@ impl Fabric {
         }
     }
 
-    /// Where the classes and slots of virtual addresses lead.
+    /// Maps the classes and slots of virtual IPs to their chains.
     fn lay_choices(&mut self, changes: &mut Changes) {
         for class in CLASSES {
             let key = Key::new().slot(*class as usize).done();
@@ -247,7 +246,7 @@ impl Fabric {
         }
     }
 
-    /// Undoes [`Fabric::lay`] for subnets that the network does not have any more.
+    /// Undoes [`Fabric::lay`] for subnets that the network no longer has.
     pub(crate) fn lift(&mut self, subnets: &[(IpNet, IpAddr)], changes: &mut Changes) {
         for (net, gateway) in subnets {
             self.wanted.address(link::LOOPBACK, host_net(*gateway), false, changes);
@@ -261,7 +260,7 @@ impl Fabric {
         }
     }
 
-    /// Forgets this node's part in the network, for a namespace that outlives it.
+    /// Removes this node from the network, in a namespace that outlives it.
     pub(crate) fn leave(&mut self, changes: &mut Changes) {
         if let Some(number) = self.number.take() {
             self.number_addresses(number, false, changes);
@@ -274,7 +273,7 @@ impl Fabric {
         self.wanted.route(key, present.then(|| RouteTo::link(link::VXLAN)), changes);
     }
 
-    /// `at` is where the network's packets to the peer are sent.
+    /// `at` is the underlay address to which the peer's VXLAN packets are sent.
     pub(crate) fn add_peer(&mut self, peer: &PeerPart, at: IpAddr, changes: &mut Changes) {
         let hardware = node_hardware(peer.number);
         let hop = IpAddr::V6(link_v6(peer.number));
@@ -306,7 +305,7 @@ impl Fabric {
         self.wanted.neighbour(link::VXLAN, link_v6(number).into(), None, changes);
     }
 
-    /// Where the network map says that an address is.
+    /// Adds an endpoint at the location that the network map gives.
     pub(crate) fn add_remote(&mut self, part: &EndpointPart, changes: &mut Changes) {
         for address in addresses(part.v4, part.v6) {
             self.remote.insert(address, part.number);
@@ -337,7 +336,7 @@ impl Fabric {
         }
     }
 
-    /// Does nothing when another link has the address by now.
+    /// Does nothing if the address now belongs to another link.
     pub(crate) fn remove_local(&mut self, address: IpAddr, end: &End, changes: &mut Changes) {
         self.wanted.neighbour(&end.link, address, None, changes);
         if self.local.get(&address).is_none_or(|there| there.link != end.link) {
@@ -349,7 +348,7 @@ impl Fabric {
         self.wanted.delete(pairs, key, &mut changes.edits);
     }
 
-    /// The route to one address.
+    /// Updates the route to one address.
     fn lead(&mut self, address: IpAddr, changes: &mut Changes) {
         let key = RouteKey { table: MAIN, net: host_net(address) };
         let to = match (self.local.get(&address), self.remote.get(&address)) {
@@ -363,8 +362,7 @@ impl Fabric {
         self.wanted.route(key, to, changes);
     }
 
-    /// The virtual addresses that a service has no more lead nowhere; `before` are those that it
-    /// had.
+    /// Removes the virtual IPs that a service no longer has. `before` are those that it had.
     pub(crate) fn withdraw_service(
         &mut self,
         table: &Table,
@@ -378,7 +376,7 @@ impl Fabric {
         }
     }
 
-    /// Answers the virtual addresses of a service, after they lead to its tasks.
+    /// Balances a service's virtual IPs over its tasks, and returns them.
     pub(crate) fn spread_service(
         &mut self,
         table: &Table,
@@ -396,8 +394,8 @@ impl Fabric {
     }
 }
 
-/// Addresses of a service's tasks that take new connections: those on suspected nodes only when
-/// there are no others.
+/// Returns the addresses of a service's tasks that take new connections. Tasks on suspected nodes
+/// count only if there are no others.
 pub(crate) fn serving(
     table: &Table,
     service: ServiceId,
@@ -440,8 +438,8 @@ fn self_pair(address: IpAddr) -> (&'static str, Bytes) {
     (sets, Key::new().address(address).address(address).done())
 }
 
-/// Drops deletions of what is wanted again, from the second transaction. What the first one adds in
-/// their place is there until then.
+/// Drops deletions from the second transaction if the element is wanted again. What the first
+/// transaction adds in their place stays until then.
 pub(crate) fn settle_edits(wanted: &DesiredState, changes: &mut Changes) {
     let mut again = BTreeSet::new();
     changes.later.retain(|edit| match edit {
@@ -466,15 +464,15 @@ pub(crate) fn settle_edits(wanted: &DesiredState, changes: &mut Changes) {
     }
 }
 
-/// The table that packets without a mark are routed by.
+/// The routing table for packets without a mark.
 pub const MAIN: u32 = 254;
 
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
 
-    /// Applies edits to the kernel's sets, and checks that nothing is added twice, nor removed that
-    /// is not there.
+    /// Applies edits to a model of the kernel's sets, and checks that nothing is added twice or
+    /// removed while absent.
     pub(crate) fn carry_out(
         kernel: &mut BTreeMap<&'static str, BTreeMap<Bytes, Value>>,
         edits: &[Edit],
@@ -496,7 +494,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// Where a new connection goes that drew this slot of so many.
+    /// Returns the backend of a new connection that picked this slot of this class.
     fn led(
         kernel: &BTreeMap<&'static str, BTreeMap<Bytes, Value>>,
         address: IpAddr,

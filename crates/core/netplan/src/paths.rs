@@ -1,9 +1,8 @@
-//! Paths to the peers: which one is probed when, and what the answers say.
+//! Schedules probes of the paths to peers, and evaluates their replies.
 //!
-//! Owns: the pace of probes, and who has not answered for how long.
-//! Does not know: sockets and clocks; times come in as arguments.
-//! Invariant: a node sends a bounded number of probes a second, whatever there is to probe; each
-//! peer is watched on one network, the other paths to it are looked at now and then.
+//! A node sends a bounded number of probes per second, however large the cluster is. Each peer is
+//! watched continuously on one network, and its other paths are surveyed occasionally. The caller
+//! supplies the time and does the I/O.
 
 mod measure;
 
@@ -21,36 +20,36 @@ use crate::plan::Scope;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peers {
     pub network: NetworkId,
-    /// Bytes of the largest packet of the network.
+    /// The largest packet of the network, in bytes.
     pub mtu: u32,
     pub peers: BTreeMap<u32, Peer>,
 }
 
-/// One of them, by its number.
+/// One peer of a network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     pub node: NodeId,
-    /// Of the largest packet to it.
+    /// The largest packet to this peer.
     pub mtu: u32,
 }
 
-/// All networks of this node that reach others.
+/// The peers of all of this node's networks that have any.
 pub type AllPeers = BTreeMap<Scope, Arc<Peers>>;
 
-/// One question to one peer.
+/// One probe to one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Probe {
     pub scope: Scope,
     pub number: u32,
-    /// Of the whole packet.
+    /// The size of the whole packet.
     pub size: u32,
 }
 
-/// Questions of one size without an answer.
+/// The probes of one size that have had no reply.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     unanswered: u32,
-    /// When the first of them was asked.
+    /// When the first of them was sent.
     since: Millis,
 }
 
@@ -62,7 +61,7 @@ impl Tally {
         self.unanswered = self.unanswered.saturating_add(1);
     }
 
-    /// A lost packet or two say nothing.
+    /// One or two lost packets mean nothing.
     fn is_silent(&self, now: Millis, period: Millis) -> bool {
         self.unanswered >= UNANSWERED_MIN && now.0.saturating_sub(self.since.0) >= period.0
     }
@@ -74,10 +73,10 @@ struct Path {
     full: Tally,
 }
 
-/// A number and the namespace that leads to it.
+/// A peer's number, and the namespace that leads to it.
 type Key = (Scope, u32);
 
-/// Questions that may be asked by now, in thousandths.
+/// How many probes may be sent now, in thousandths.
 #[derive(Debug, Default)]
 struct Credit(u64);
 
@@ -93,7 +92,7 @@ impl Credit {
     }
 }
 
-/// The watch over all paths of this node.
+/// Monitors all paths of this node.
 #[derive(Debug, Default)]
 pub struct Watch {
     all: AllPeers,
@@ -111,7 +110,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Takes the peers as they are by now; what is known of those that stay is kept.
+    /// Replaces the peers, and keeps what is known about those that remain.
     pub fn set_peers(&mut self, all: &AllPeers) {
         if self.all == *all {
             return;
@@ -148,12 +147,12 @@ impl Watch {
         self.doubtful.retain(|key| paths.contains_key(key) && all.get(&key.1) != Some(&key.0));
     }
 
-    /// More questions, since somebody acts on the answers.
+    /// Probes more often, because load balancing depends on the results.
     pub fn set_alert(&mut self, alert: bool) {
         self.alert = alert;
     }
 
-    /// Returns the probes to send now, and counts them as sent. To be called every [`TICK`].
+    /// Returns the probes to send now, and counts them as sent. Call it every [`TICK`].
     pub fn next(&mut self, now: Millis) -> Vec<Probe> {
         // A clock that was not looked at for long owes nothing.
         let elapsed = Millis(now.0.saturating_sub(self.now.0).min(1_000));
@@ -228,7 +227,7 @@ impl Watch {
         all.push(Probe { scope: key.0, number: key.1, size });
     }
 
-    /// A peer has answered; larger packets pass where smaller ones are not asked for.
+    /// Records a peer's reply. A large packet that passes also vouches for smaller ones.
     pub fn answered(&mut self, scope: Scope, number: u32, size: u32) {
         let key = (scope, number);
         let is_watched = self.is_watched(key);
@@ -242,7 +241,7 @@ impl Watch {
         }
     }
 
-    /// Numbers of peers that nothing comes back from.
+    /// Returns the numbers of the peers that do not reply at all.
     #[must_use]
     pub fn silent(&self, now: Millis, period: Millis) -> BTreeSet<u32> {
         let silent = |(number, scope): &(&u32, &Scope)| {
@@ -258,9 +257,9 @@ impl Watch {
         self.watched.len()
     }
 
-    /// Lists the bad paths: the same list as long as the faults are the same, and only the first of
-    /// very many. If a peer is silent where it is watched, its other paths are left out, as they
-    /// say nothing more.
+    /// Lists the bad paths, up to a limit. The list stays the same as long as the problems do. If a
+    /// peer is silent on the network where it is watched, its other paths add nothing and are left
+    /// out.
     #[must_use]
     pub fn bad_paths(&self, now: Millis) -> Vec<BadPath> {
         let silent = self.silent(now, BAD_PERIOD);
@@ -295,28 +294,28 @@ fn next_key(all: &BTreeMap<Key, Path>, last: Option<Key>) -> Option<Key> {
     later.or_else(|| all.iter().next()).map(|(key, _)| *key)
 }
 
-/// How often the next questions are asked for.
+/// How often [`Watch::next`] is called.
 pub const TICK: Millis = Millis(100);
 
-/// Header, and what an answer is recognised by.
+/// The headers, plus the fields that identify a reply.
 pub const SMALL_BYTES: u32 = 72;
 
-/// Questions a second for liveness: each peer once, unless there are more. One costs this node
-/// about ten microseconds.
+/// The liveness probes per second. Each peer gets one, unless there are more peers than this. A
+/// probe costs the node about ten microseconds.
 const WATCHED_PER_SECOND: usize = 200;
-/// The same while new connections depend on it.
+/// The same limit while load balancing depends on the probes.
 const ALERT_PER_SECOND: usize = 500;
-/// Questions a second about sizes and the other networks.
+/// The probes per second for packet sizes and for the other networks.
 const OTHERS_PER_SECOND: usize = 50;
-/// Each path is looked at once in so long, unless there are too many.
+/// How often each path is surveyed, unless there are too many.
 const SURVEY_PERIOD: Millis = Millis::from_secs(60);
-/// Paths that are kept in mind; a node with more does not look at all of them.
+/// How many paths are tracked. A node with more does not survey all of them.
 const PATHS_MAX: usize = 50_000;
-/// Questions in a row without an answer that mean something.
+/// How many probes in a row must go unanswered to count.
 const UNANSWERED_MIN: u32 = 3;
-/// For so long something must be wrong before it is said.
+/// How long a problem must last before it is reported.
 const BAD_PERIOD: Millis = Millis::from_secs(5);
-/// Of more than so many others say enough.
+/// How many bad paths are reported. Other nodes report enough about the rest.
 const BAD_PATHS_MAX: usize = types::limits::BAD_PATHS_MAX;
 
 #[cfg(test)]

@@ -1,9 +1,8 @@
-//! The plan of one node: from what was learned to what changes in which namespace.
+//! The [`Planner`], which turns the network map and the node's containers into changes for each
+//! namespace.
 //!
-//! Owns: the network map, the containers of this node, and the state wanted in each namespace.
-//! Does not know: whether a change was carried out.
-//! Invariant: after every call the wanted states are what network map and containers ask for, and
-//! the changes answered lead there from those before.
+//! After every call, the desired states match the inputs, and the returned changes lead there from
+//! the previous states. The planner does not know whether they were applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -17,65 +16,65 @@ use crate::overlay::{End, Fabric, addresses, settle_edits};
 use crate::state::{Changes, DesiredState, Hardware};
 use crate::tunnel::Tunnel;
 
-/// A namespace of the node.
+/// One of the node's network namespaces.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
-    /// Of all encrypted networks: the tunnel to the other nodes.
+    /// The WireGuard tunnel to other nodes, which all encrypted networks share.
     Tunnel,
-    /// Of one network.
+    /// One overlay network.
     Overlay(NetworkId),
     Mesh,
     Host,
 }
 
-/// A container of this node, as it is connected.
+/// A container of this node, and its network attachments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LocalContainer {
-    /// In the order in which they were asked for.
+    /// In the order in which they were requested.
     pub links: Vec<LocalLink>,
-    /// It may open connections to the world.
+    /// It may open outbound connections.
     pub outward: bool,
     pub host_ports: Vec<HostPortPlan>,
     /// By which others on the node's own networks know it; the first one is its name.
     pub names: Vec<String>,
-    /// Resolvers that it was given instead of the host's.
+    /// The DNS servers that it uses instead of the host's.
     pub nameservers: Vec<String>,
-    /// Domains and options that it was given for its `resolv.conf`.
+    /// The search domains for its `resolv.conf`.
     pub search: Vec<String>,
     pub dns_options: Vec<String>,
-    /// No task made it, so nothing that cleans up after tasks may touch it.
+    /// It does not belong to a task, so the cleanup after tasks must leave it alone.
     pub standalone: bool,
     /// The network `host` or `none`, if it is on one of them; it has no links then.
     pub linkless: Option<NetworkId>,
 }
 
-/// Origin of the request to connect a container to a network.
+/// Who attached a container to a network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AskedBy {
-    /// Its service, from its beginning.
+    /// Its service, when the container was created.
     #[default]
     Service,
-    /// Somebody who connected it to a network of the cluster.
+    /// A user, who connected it to a cluster network.
     Managers,
-    /// Somebody who connected it to a network of this node.
+    /// A user, who connected it to a local network.
     Node,
 }
 
-/// The end of one of its links that lies in a namespace of ours.
+/// One of a container's links, seen from the end in Shoal's namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LocalLink {
-    /// `None`: to the mesh.
+    /// `None` for the link to the mesh.
     pub network: Option<NetworkId>,
     pub asked_by: AskedBy,
-    /// Name of the container's own end.
+    /// The interface's name inside the container.
     pub interface: String,
-    /// Empty: there is no end of ours.
+    /// The name of Shoal's end. It is empty if there is none.
     pub link: String,
     pub v4: Option<Ipv4Addr>,
     pub v6: Option<Ipv6Addr>,
-    /// Of the container's own end; zero: the kernel's choice.
+    /// The MAC address inside the container. If it is zero, the kernel chooses.
     pub hardware: Hardware,
-    /// Further names of the container, on this network of the node's.
+    /// The container's additional names on this local network.
     pub aliases: Vec<String>,
     pub options: LinkOptions,
 }
@@ -95,20 +94,20 @@ pub struct LinkOptions {
 }
 
 impl LocalContainer {
-    /// Its link to a network; with `None`, to the mesh.
+    /// Returns its link to a network, or with `None` to the mesh.
     #[must_use]
     pub fn link(&self, network: Option<NetworkId>) -> Option<&LocalLink> {
         self.links.iter().find(|end| end.network == network)
     }
 }
 
-/// A port of the node that leads to one container.
+/// A port of the node that is forwarded to a single container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostPortPlan {
     pub protocol: PortProtocol,
     pub published: u16,
     pub target: u16,
-    /// Address or link that it is bound to; empty: all.
+    /// The address or interface that it is bound to. If it is empty, all addresses.
     pub host: String,
 }
 
@@ -123,7 +122,7 @@ impl LocalLink {
         addresses(self.v4, self.v6)
     }
 
-    /// Its address of the same family.
+    /// Returns its address of the same family as `address`.
     pub(crate) fn towards(&self, address: IpAddr) -> Option<IpAddr> {
         match address {
             IpAddr::V4(_) => self.v4.map(IpAddr::V4),
@@ -139,7 +138,7 @@ pub(crate) struct Overlay {
     pub(crate) virtuals: BTreeMap<ServiceId, BTreeSet<IpAddr>>,
 }
 
-/// Desired state of every network namespace of the node.
+/// Holds the desired state of all of the node's network namespaces.
 #[derive(Clone, Debug)]
 pub struct Planner {
     pub(crate) own: Option<OwnPart>,
@@ -151,7 +150,7 @@ pub struct Planner {
     /// Where managers listen.
     pub(crate) managers: BTreeSet<SocketAddr>,
     pub(crate) containers: BTreeMap<String, LocalContainer>,
-    /// Of the host's links.
+    /// The addresses of the host's interfaces.
     pub(crate) node_addresses: BTreeMap<String, Vec<IpAddr>>,
     pub(crate) unavailable: BTreeSet<PortBinding>,
     /// Of the node's own networks, by link.
@@ -162,7 +161,7 @@ pub struct Planner {
     pub(crate) departed: Vec<(Scope, IpAddr)>,
 }
 
-/// Changes of each namespace.
+/// The changes for each namespace.
 pub(crate) type All = BTreeMap<Scope, Changes>;
 
 impl Planner {
@@ -186,8 +185,8 @@ impl Planner {
         }
     }
 
-    /// Addresses that updates took out of the balancers, and the namespaces where they were. Flows
-    /// without an end are to be forgotten there.
+    /// Returns the addresses that updates removed from load balancers, with their namespaces.
+    /// Connectionless flows to them must be removed from conntrack.
     pub fn take_departed(&mut self) -> Vec<(Scope, IpAddr)> {
         std::mem::take(&mut self.departed)
     }
@@ -197,7 +196,7 @@ impl Planner {
         self.own.as_ref()
     }
 
-    /// The networks that have a namespace of their own here.
+    /// Returns the networks that have their own namespace on this node.
     pub fn networks(&self) -> impl Iterator<Item = &NetworkPart> + '_ {
         self.overlays.values().map(|overlay| &overlay.table.part)
     }
@@ -207,14 +206,14 @@ impl Planner {
         self.overlays.get(&id).map(|overlay| &overlay.table.part)
     }
 
-    /// `true` if connections to virtual addresses of the network are to be balanced.
+    /// Returns `true` if the network's virtual IPs are load-balanced.
     #[must_use]
     pub fn is_balanced(&self, id: NetworkId) -> bool {
         self.overlays.get(&id).is_some_and(|overlay| overlay.fabric.is_balanced())
     }
 
-    /// The network's namespace leads connections from virtual addresses that nobody may know any
-    /// more, and is to go on with it. What is wanted of it is to be compared as a whole then.
+    /// Keeps load balancing enabled in a namespace that may still carry connections to virtual IPs
+    /// that are no longer known. The caller must then compare the namespace's whole desired state.
     pub fn keep_balanced(&mut self, id: NetworkId) {
         if let Some(overlay) = self.overlays.get_mut(&id) {
             overlay.fabric.balance(&mut Changes::default());
@@ -226,7 +225,7 @@ impl Planner {
         self.ingress.as_ref().map(|table| &table.part)
     }
 
-    /// `None`: the node has no such namespace.
+    /// Returns `None` if the node has no such namespace.
     #[must_use]
     pub fn wanted(&self, scope: Scope) -> Option<&DesiredState> {
         match scope {
@@ -242,7 +241,7 @@ impl Planner {
         &self.containers
     }
 
-    /// Ports of the node that its own programs must not get.
+    /// Returns the ports that must be reserved against the host's own processes.
     #[must_use]
     pub fn bindings(&self) -> &BTreeSet<PortBinding> {
         &self.host.bindings
@@ -253,7 +252,7 @@ impl Planner {
         &self.unavailable
     }
 
-    /// Takes a container, or its new form.
+    /// Adds a container, or updates it.
     pub fn attach(&mut self, id: &str, container: LocalContainer) -> All {
         let mut all = All::new();
         let mut ports = !container.host_ports.is_empty();
@@ -341,7 +340,7 @@ impl Planner {
         }
     }
 
-    /// The addresses of the host's own links, without those of ours.
+    /// Sets the addresses of the host's interfaces, without Shoal's own.
     pub fn set_node_addresses(&mut self, addresses: BTreeMap<String, Vec<IpAddr>>) -> All {
         let mut all = All::new();
         if self.node_addresses != addresses {
@@ -351,8 +350,8 @@ impl Planner {
         self.settle(all)
     }
 
-    /// Where managers listen: no container reaches these ports, at these addresses or at any
-    /// other address of a node.
+    /// Sets where the managers listen. Containers cannot reach these ports, on these or any other
+    /// addresses of a node.
     pub fn set_managers(&mut self, managers: &BTreeSet<SocketAddr>) -> All {
         let mut all = All::new();
         self.managers.clone_from(managers);
@@ -360,7 +359,7 @@ impl Planner {
         self.settle(all)
     }
 
-    /// Ports that somebody else holds: they are not published.
+    /// Sets the ports that another process holds, which are therefore not published.
     pub fn set_unavailable(&mut self, unavailable: BTreeSet<PortBinding>) -> All {
         let mut all = All::new();
         if self.unavailable != unavailable {

@@ -1,8 +1,8 @@
-//! Ports of one node: those that the mesh publishes and those of single containers.
+//! Decides which ports a node publishes, for the mesh and for single containers, and where each one
+//! leads.
 //!
-//! Owns: which are published, and where each address of the node with a port leads.
-//! Does not know: who holds a port of the host; it is told which are not to be had.
-//! Invariant: two ports that meet are never held by two containers.
+//! Two containers never hold conflicting ports. The caller reports which ports other processes of
+//! the host hold.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,8 @@ use crate::set;
 use crate::state::Value;
 
 impl Planner {
-    /// `true` if the port conflicts with one that the node has already, or with one of `besides`.
+    /// Returns `true` if the port conflicts with one that the node already has, or with one in
+    /// `besides`.
     #[must_use]
     pub fn is_taken(&self, port: &HostPortPlan, besides: &[HostPortPlan]) -> bool {
         let own = &self.node_addresses;
@@ -25,7 +26,8 @@ impl Planner {
         of(port).iter().any(|wanted| all().any(|other| wanted.meets(other)))
     }
 
-    /// Name of the service that publishes a port on this node, by the mesh or by a task of its own.
+    /// Returns the name of the service that publishes a port on this node, through the mesh or in
+    /// host mode.
     #[must_use]
     pub fn service_on(&self, binding: &PortBinding) -> Option<&str> {
         let mut services = self.ingress.iter().flat_map(|table| table.services.values());
@@ -39,7 +41,7 @@ impl Planner {
         })
     }
 
-    /// The container that has a port of this node for itself.
+    /// Returns the container that has a port of this node to itself.
     #[must_use]
     pub fn container_on(&self, binding: &PortBinding) -> Option<&LocalContainer> {
         self.containers.values().find(|container| {
@@ -54,8 +56,9 @@ impl Planner {
         bindings_of(protocol, port, host, &self.node_addresses).iter().any(|one| one.meets(binding))
     }
 
-    /// Ports that the mesh would publish, were they not a container's of this node already. Which
-    /// ports nodes chose for containers is not known where a service is given its own.
+    /// Returns the ports that the mesh would publish if a local container did not already have
+    /// them. The managers do not know which ports nodes have chosen when they assign one to a
+    /// service.
     #[must_use]
     pub fn contested(&self) -> BTreeSet<PortBinding> {
         let own = &self.node_addresses;
@@ -74,8 +77,8 @@ impl Planner {
         singles.into_iter().filter(meets).collect()
     }
 
-    /// A container that calls its own published port comes from its address on a bridge. The mesh
-    /// has to hide that address, or the container would drop the packet as forged.
+    /// A container that connects to its own published port arrives from its bridge address. The
+    /// mesh must masquerade that address, or the container would drop the packet as spoofed.
     pub(crate) fn mirror(&mut self, container: &LocalContainer, present: bool, all: &mut All) {
         let Some(mesh) = mesh_end(container).filter(|_| container.standalone) else { return };
         let wanted = &mut self.mesh.fabric.wanted;

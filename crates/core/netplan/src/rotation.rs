@@ -1,41 +1,41 @@
-//! A change of keys: which of two generations leads to each peer, and when one is not needed.
+//! Decides, during a WireGuard key rotation, which key generation to use for each peer and when to
+//! drop an old one.
 //!
-//! Owns: that decision. Does not know: keys' bytes, clocks, who sees handshakes.
-//! Invariant: a peer is led to a newer key only after a handshake with it, and never back to an
-//! older one while both have the newer; nothing is dropped before all who may use it have said for
-//! a while that they do not, or before the deadline.
+//! A peer is switched to a newer key only after a handshake with that key, and is never switched
+//! back while both sides have it. An old key is dropped only after all peers have reported for a
+//! while that they no longer use it, or after a deadline.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use base::Millis;
 
-/// Report of a peer about its network keys.
+/// What a peer has reported about its keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerReport {
     /// Generations of its keys.
     pub keys: BTreeSet<u32>,
-    /// The newest that it uses towards all; zero: none.
+    /// The newest generation that it uses for all peers, or zero.
     pub sends_with: u32,
 }
 
-/// Decision about network keys: which one to use towards each peer, and which ones to drop.
+/// Which key to use for each peer, and which keys to drop.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyDecision {
     /// The generation that leads to each peer, by its number; a peer without a common one has none.
     pub uses: BTreeMap<u32, u32>,
     /// The newest that is used towards every peer that can be reached; zero: there is no key.
     pub sends_with: u32,
-    /// Keys of this node that nobody needs any more.
+    /// This node's keys that nobody needs any more.
     pub droppable: BTreeSet<u32>,
 }
 
-/// The generations of one node and its peers.
+/// The key generations of this node and its peers.
 #[derive(Clone, Debug, Default)]
 pub struct Rotation {
-    /// Own ones, with when they were first heard of.
+    /// This node's generations, with when each was first seen.
     own: BTreeMap<u32, Millis>,
     peers: BTreeMap<u32, PeerReport>,
-    /// Generation and number of the peers with whom a handshake was seen.
+    /// The generations and peer numbers for which a handshake was seen.
     shaken: BTreeSet<(u32, u32)>,
     uses: BTreeMap<u32, u32>,
     /// The newest generation, and since when nobody sends with an older one.
@@ -43,7 +43,7 @@ pub struct Rotation {
 }
 
 impl Rotation {
-    /// The generations that this node has keys of.
+    /// Sets the generations for which this node has keys.
     pub fn set_own(&mut self, generations: &BTreeSet<u32>, now: Millis) {
         self.own.retain(|generation, _| generations.contains(generation));
         for generation in generations {
@@ -53,7 +53,7 @@ impl Rotation {
         self.shaken.retain(|(generation, _)| own.contains_key(generation));
     }
 
-    /// The peers, by number; those that are not named are none any more.
+    /// Replaces the peers, by number.
     pub fn set_peers(&mut self, peers: BTreeMap<u32, PeerReport>) {
         self.peers = peers;
         let peers = &self.peers;
@@ -63,7 +63,7 @@ impl Rotation {
         self.uses.retain(|number, _| peers.contains_key(number));
     }
 
-    /// A handshake with the key that the peer has now.
+    /// Records a handshake with the peer's current key of this generation.
     pub fn saw_handshake(&mut self, generation: u32, number: u32) {
         let known = self.peers.get(&number).is_some_and(|said| said.keys.contains(&generation));
         if known && self.own.contains_key(&generation) {
@@ -71,8 +71,8 @@ impl Rotation {
         }
     }
 
-    /// The peer has another key of this generation than before: a handshake with the old one says
-    /// nothing.
+    /// Called when the peer's key of this generation has changed, which makes an earlier handshake
+    /// meaningless.
     pub fn forget_handshake(&mut self, generation: u32, number: u32) {
         self.shaken.remove(&(generation, number));
     }
@@ -128,10 +128,10 @@ impl Rotation {
     }
 }
 
-/// Time for which old keys are kept after the last node has changed to the new one: packets sent
-/// before may still be on their way, in a queue of a busy machine.
+/// How long old keys are kept after the last node has switched. Earlier packets may still be queued
+/// on a busy machine.
 pub const LINGER: Millis = Millis::from_secs(3);
-/// A peer that is down must not hold an old key for ever.
+/// A peer that is down must not keep an old key alive forever.
 pub const DEADLINE: Millis = Millis::from_secs(120);
 
 #[cfg(test)]

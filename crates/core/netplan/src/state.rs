@@ -1,8 +1,6 @@
-//! What one namespace holds, and the way from one such state to another.
+//! Describes the network state of one namespace, and computes the changes between two such states.
 //!
-//! Owns: routes, neighbours, forwarding entries, addresses, elements; their differences.
-//! Does not know: why something is wanted.
-//! Invariant: applying the changes from a state to another makes exactly the other.
+//! Applying the changes from one state to another gives exactly the other state.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,16 +14,16 @@ use crate::keys::Bytes;
 
 pub type Hardware = [u8; 6];
 
-/// Which packets a route is for.
+/// The packets that a route applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RouteKey {
-    /// 254 is the main one.
+    /// The routing table. 254 is the main one.
     pub table: u32,
     pub net: IpNet,
 }
 
-/// A link's name, which has fifteen bytes at most. It stands where it is used, as there are
-/// hundreds of thousands of routes.
+/// An interface name of at most fifteen bytes, stored inline because there can be hundreds of
+/// thousands of routes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LinkName {
     bytes: [u8; 15],
@@ -33,7 +31,7 @@ pub struct LinkName {
 }
 
 impl LinkName {
-    /// Of a longer one, which no link has, the beginning.
+    /// Truncates a longer name, which no interface can have.
     #[must_use]
     pub fn new(name: &str) -> Self {
         let length = name.floor_char_boundary(15);
@@ -57,7 +55,7 @@ impl fmt::Debug for LinkName {
     }
 }
 
-/// Where they go.
+/// Where a route sends its packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RouteTo {
     /// `None`: refused at once, as unreachable.
@@ -66,7 +64,7 @@ pub struct RouteTo {
     pub via: Option<IpAddr>,
     /// The source address of what the namespace itself sends.
     pub source: Option<IpAddr>,
-    /// Bytes; zero: the link's.
+    /// In bytes. Zero means the link's MTU.
     pub mtu: u32,
 }
 
@@ -84,10 +82,10 @@ impl RouteTo {
     }
 }
 
-/// Content of an element in an nftables set or map.
+/// The value of an element in an nftables set or map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// A set's: it is in.
+    /// A set's element, which has no value.
     Member,
     Bytes(Bytes),
     /// The chain that picks one of so many slots, or is one; as the map has it, its number or the
@@ -95,22 +93,23 @@ pub enum Value {
     Class(u32),
 }
 
-/// Elements of one set by key.
+/// The elements of one set, by key.
 pub type Elements = BTreeMap<Bytes, Value>;
 
-/// Everything of one namespace that changes as the cluster does.
+/// The parts of a namespace's state that change with the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DesiredState {
     pub addresses: BTreeSet<(String, IpNet)>,
     pub routes: BTreeMap<RouteKey, RouteTo>,
-    /// Permanent ones, by link and address.
+    /// The permanent neighbour entries, by link and address.
     pub neighbours: BTreeMap<(String, IpAddr), Hardware>,
-    /// Of the VXLAN device: where a hardware address is.
+    /// The VXLAN device's forwarding database, from MAC addresses to underlay addresses.
     pub forwarding: BTreeMap<Hardware, IpAddr>,
     pub elements: BTreeMap<&'static str, Elements>,
 }
 
-/// One step of a transaction. A map's value is replaced by its removal and an addition.
+/// One step of an nftables transaction. A map's value is replaced by deleting and adding its
+/// element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Edit {
     Put { set: &'static str, key: Bytes, value: Value },
@@ -118,7 +117,7 @@ pub enum Edit {
     Delete { set: &'static str, key: Bytes },
 }
 
-/// The way to a state, in the order of the fields.
+/// The changes that lead to a state. Apply them in the order of the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     pub addresses: Vec<(String, IpNet)>,
@@ -133,13 +132,13 @@ pub struct Changes {
     pub neighbours_gone: Vec<(String, IpAddr)>,
     pub forwarding_gone: Vec<Hardware>,
     pub addresses_gone: Vec<(String, IpNet)>,
-    /// The namespace balances from now on: its table is to be another one.
+    /// Load balancing is now enabled, so the namespace needs a different nftables table.
     pub balances: bool,
-    /// A route that was there before became another, or went.
+    /// An existing route was changed or removed.
     pub(crate) reroutes: bool,
 }
 
-/// Treatment of state that exists and is not wanted.
+/// What to do with state that exists but is not desired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Surplus {
     /// It may be an earlier daemon's, and wanted by those that we have not heard of yet.
@@ -153,7 +152,7 @@ impl Changes {
         *self == Self::default()
     }
 
-    /// How many single things differ.
+    /// Returns the number of individual changes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.addresses.len()
@@ -170,7 +169,7 @@ impl Changes {
 }
 
 impl DesiredState {
-    /// Sets or clears one route; what is so already is no change.
+    /// Sets or clears a route, and records a change only if it differs.
     pub(crate) fn route(&mut self, key: RouteKey, to: Option<RouteTo>, changes: &mut Changes) {
         match (to, self.routes.entry(key)) {
             (Some(to), Entry::Occupied(there)) if *there.get() == to => {}
@@ -240,7 +239,7 @@ impl DesiredState {
         }
     }
 
-    /// Drops from the changes what a later one of them has undone.
+    /// Drops the changes that a later one has undone.
     pub(crate) fn settle(&self, changes: &mut Changes) {
         changes.addresses.retain(|key| self.addresses.contains(key));
         changes.addresses_gone.retain(|key| !self.addresses.contains(key));
@@ -255,7 +254,7 @@ impl DesiredState {
         }
     }
 
-    /// Makes a set hold exactly these.
+    /// Makes a set hold exactly these elements.
     pub(crate) fn sync(&mut self, set: &'static str, wanted: Elements, out: &mut Vec<Edit>) {
         let gone: Vec<Bytes> = self
             .elements
@@ -273,7 +272,7 @@ impl DesiredState {
         }
     }
 
-    /// Sets an element; what is so already is no change.
+    /// Sets an element, and records a change only if it differs.
     pub(crate) fn put(&mut self, set: &'static str, key: Bytes, value: Value, out: &mut Vec<Edit>) {
         match self.elements.entry(set).or_default().insert(key, value) {
             Some(before) if before == value => {}
@@ -288,7 +287,7 @@ impl DesiredState {
         }
     }
 
-    /// The way from what was observed to what is wanted.
+    /// Returns the changes that lead from the observed state to this one.
     #[must_use]
     pub fn changes_from(&self, observed: &Self, surplus: Surplus) -> Changes {
         let mut changes = self.route_changes_from(observed, surplus);
@@ -296,7 +295,7 @@ impl DesiredState {
         changes
     }
 
-    /// The same without the elements, for whom they are known to be right.
+    /// Like [`Self::changes_from`], for when the set elements are known to be right.
     #[must_use]
     pub fn route_changes_from(&self, observed: &Self, surplus: Surplus) -> Changes {
         let mut changes = Changes {

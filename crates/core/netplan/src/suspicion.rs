@@ -1,9 +1,8 @@
-//! Peers that do not answer, while no manager says who lives.
+//! Keeps new connections away from peers that do not answer probes, while no manager says which
+//! nodes are down.
 //!
-//! Owns: whom new connections are kept from, and what that changes.
-//! Does not know: why somebody is suspected, and for how long.
-//! Invariant: no service is left without a task that takes connections; what is undone leaves no
-//! trace.
+//! A service is never left without a task that takes connections. Lifting the suspicion restores
+//! exactly the previous state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,8 +15,8 @@ use crate::paths::{AllPeers, Peer, Peers};
 use crate::plan::{All, Planner, Scope};
 
 impl Planner {
-    /// Keeps new connections from these nodes, by number, and from no others. The update has the
-    /// tasks that take connections now, or do not any more, for those who give out names.
+    /// Keeps new connections away from exactly these nodes, by number. The returned update lists
+    /// the tasks whose availability changed, for the DNS server.
     pub fn set_suspected(&mut self, suspected: BTreeSet<u32>) -> (All, NetworkMapUpdate) {
         let (mut all, mut update) = (All::new(), NetworkMapUpdate::default());
         let changed: BTreeSet<u32> =
@@ -54,8 +53,8 @@ impl Planner {
         (self.settle(all), update)
     }
 
-    /// The peers of all networks, for those who look at the paths to them; those of networks that
-    /// were not touched are as `before`.
+    /// Returns the peers of all networks, for the path monitor. Networks that are not in `touched`
+    /// are taken from `before`.
     #[must_use]
     pub fn peers(&self, before: &AllPeers, touched: impl Fn(NetworkId) -> bool) -> AllPeers {
         let mut all = BTreeMap::new();

@@ -1,10 +1,9 @@
-//! The namespace of encrypted networks on one node: what goes into the tunnel, and what may come.
+//! Plans the tunnel namespace, which carries the VXLAN traffic of encrypted networks through
+//! WireGuard.
 //!
-//! Owns: routes to the peers' addresses inside the tunnel, who may send with which identifier, and
-//! that the host takes and sends nothing of such a network.
-//! Does not know: keys' private halves, who encrypts.
-//! Invariant: it is there while an encrypted network is, and a member of one network may not send
-//! with the identifier of another.
+//! It holds the routes to the peers' tunnel addresses, and which peer may send with which VNI, so a
+//! member of one network cannot inject packets into another. The host drops unencrypted packets of
+//! these networks. The namespace exists as long as the node is on an encrypted network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,20 +19,20 @@ use crate::plan::{All, Planner, Scope};
 use crate::state::{Changes, DesiredState, Elements, RouteKey, RouteTo, Value};
 use crate::{link, set};
 
-/// See the module.
+/// The desired state of the tunnel namespace.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tunnel {
     pub(crate) wanted: DesiredState,
     own: Option<u32>,
-    /// Identifiers of the encrypted networks.
+    /// The VNIs of the encrypted networks.
     networks: BTreeSet<u32>,
-    /// Those that each peer is on, by its number.
+    /// The VNIs of each peer, by its number.
     shared: BTreeMap<u32, BTreeSet<u32>>,
-    /// The generation of keys that leads to each peer.
+    /// The key generation that is used for each peer.
     uses: BTreeMap<u32, u32>,
 }
 
-/// A node at the other end.
+/// A node at the other end of the tunnel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TunnelNode {
     pub node: NodeId,
@@ -58,7 +57,7 @@ impl Tunnel {
         self.own_address(own, true, changes);
     }
 
-    /// On the loopback, since devices come and go.
+    /// The address is on the loopback interface, because the WireGuard devices come and go.
     fn own_address(&mut self, number: u32, present: bool, changes: &mut Changes) {
         let net = host_net(tunnel_v4(number).into());
         self.wanted.address(link::LOOPBACK, net, present, changes);
@@ -95,7 +94,7 @@ impl Tunnel {
         self.lead(number, changes);
     }
 
-    /// A peer without a key that this node has, too, is not led to.
+    /// A peer that shares no key generation with this node gets no route.
     fn lead(&mut self, number: u32, changes: &mut Changes) {
         let key = RouteKey { table: MAIN, net: host_net(tunnel_v4(number).into()) };
         let used = self.uses.get(&number).filter(|_| self.shared.contains_key(&number));
@@ -104,7 +103,7 @@ impl Tunnel {
     }
 }
 
-/// Place of one peer on one network.
+/// One peer's membership in one network.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Membership {
     pub(crate) vni: u32,
@@ -119,7 +118,7 @@ impl Membership {
         Self { vni, encrypted, number: peer.number, address: peer.address }
     }
 
-    /// Where packets of the network are sent to.
+    /// Returns the address to which the network's VXLAN packets are sent.
     pub(crate) fn destination(&self) -> IpAddr {
         if self.encrypted { tunnel_v4(self.number).into() } else { self.address }
     }
@@ -130,13 +129,14 @@ pub(crate) fn memberships(table: &Table) -> Vec<Membership> {
     table.peers.values().map(|peer| Membership::of(&table.part, peer)).collect()
 }
 
-/// A peer of the network sends from there: this one, or one that took its place.
+/// Returns `true` if a peer of the network still sends from that address, either this one or its
+/// replacement.
 pub(crate) fn is_shared(table: &Table, gone: &Membership) -> bool {
     let all = table.peers.values().map(|peer| Membership::of(&table.part, peer));
     all.into_iter().any(|peer| peer.destination() == gone.destination())
 }
 
-/// Sets how the host treats unencrypted packets of a network.
+/// Sets how the host treats a network's unencrypted packets.
 fn seal(host: &mut Host, part: &NetworkPart, present: bool, changes: &mut Changes) {
     host.guard(part.vni, present, changes);
     let key = Key::new().vni(part.vni).done();
@@ -162,7 +162,7 @@ impl Planner {
         seal(&mut self.host, part, false, all.entry(Scope::Host).or_default());
     }
 
-    /// From where, and by which way, a peer may send.
+    /// Allows a peer's packets, from its address and over the right transport.
     pub(crate) fn admit_peer(&mut self, peer: &Membership, all: &mut All) {
         if peer.encrypted {
             let changes = all.entry(Scope::Tunnel).or_default();
@@ -181,7 +181,7 @@ impl Planner {
         }
     }
 
-    /// The generation of keys that each peer is to be reached with, by number.
+    /// Sets the key generation to use for each peer, by number.
     pub fn set_generations(&mut self, uses: BTreeMap<u32, u32>) -> All {
         let mut all = All::new();
         let before = std::mem::replace(&mut self.tunnel.uses, uses);
@@ -194,13 +194,13 @@ impl Planner {
         self.settle(all)
     }
 
-    /// `true` if the node is on an encrypted network.
+    /// Returns `true` if the node is on an encrypted network.
     #[must_use]
     pub fn is_tunnelled(&self) -> bool {
         self.tunnel.is_wanted()
     }
 
-    /// The nodes that this one shares an encrypted network with, by number.
+    /// Returns the nodes that share an encrypted network with this one, by number.
     #[must_use]
     pub fn tunnel_nodes(&self) -> BTreeMap<u32, TunnelNode> {
         let mut nodes: BTreeMap<u32, TunnelNode> = BTreeMap::new();
@@ -233,7 +233,7 @@ impl Planner {
         nodes
     }
 
-    /// Ports of nodes that are no container's business.
+    /// Updates the ports of nodes that containers must not reach.
     pub(crate) fn guard_ports(&mut self, all: &mut All) {
         let own = self.own().map(|own| own.encryption.ports);
         let ports: Elements = own

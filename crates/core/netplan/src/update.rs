@@ -1,8 +1,7 @@
-//! What the managers say, taken into the plan of a node.
+//! Applies an update of the managers' network map to a node's plan.
 //!
-//! Owns: the order in which the parts of an update are taken, and what each of them touches.
-//! Does not know: containers; whether a change was carried out.
-//! Invariant: an update that is taken in two steps leads where it does in one.
+//! A large update can be applied in two steps, so that the kernel gets its first routes while the
+//! rest is still being planned. The result is the same as in one step.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +17,7 @@ use crate::plan::{All, LocalContainer, Overlay, Planner, Scope};
 use crate::state::{RouteKey, RouteTo};
 use crate::tunnel::{Membership, is_shared, memberships};
 
-/// An update of which services and endpoints are still to be taken.
+/// An update whose services and endpoints have not been applied yet.
 #[derive(Debug)]
 pub struct Begun<'a> {
     update: Cow<'a, NetworkMapUpdate>,
@@ -27,7 +26,7 @@ pub struct Begun<'a> {
 }
 
 impl Begun<'_> {
-    /// The namespace was made as wanted so far.
+    /// Records that the namespace's changes so far have been applied.
     pub fn note_done(&mut self, scope: Scope) {
         self.all.remove(&scope);
     }
@@ -37,15 +36,14 @@ impl Begun<'_> {
 pub const ROUTES_AT_ONCE: usize = 4096;
 
 impl Planner {
-    /// Takes what the managers say.
+    /// Applies an update in one step.
     pub fn update(&mut self, update: &NetworkMapUpdate) -> All {
         let begun = self.begin(update);
         self.finish(begun, |_, _| {})
     }
 
-    /// Takes the networks and who is on them: what is wanted after it has all of the update but its
-    /// services and endpoints, the new ones and those that it removes. Whether a network balances
-    /// is settled by it.
+    /// Applies everything except the update's services and endpoints, whether added or removed.
+    /// This already decides whether each network is load-balanced.
     #[must_use = "services and endpoints are taken by finishing it"]
     pub fn begin<'a>(&mut self, update: &'a NetworkMapUpdate) -> Begun<'a> {
         let mut tables: BTreeMap<NetworkId, &Table> =
@@ -78,9 +76,9 @@ impl Planner {
         Begun { update, renumbered, all }
     }
 
-    /// Takes services and endpoints. As soon as a namespace has [`ROUTES_AT_ONCE`] new routes,
-    /// `hand_over` may take them away: they are to be laid in the order in which they were taken,
-    /// and before what is answered is carried out.
+    /// Applies the services and endpoints. Whenever a namespace has [`ROUTES_AT_ONCE`] new routes,
+    /// `hand_over` may take them. The caller must install them in that order, and before the
+    /// returned changes.
     pub fn finish(
         &mut self,
         begun: Begun<'_>,
@@ -106,7 +104,7 @@ impl Planner {
         self.settle(all)
     }
 
-    /// Peers and networks that went; endpoints and services go with their parts.
+    /// Removes peers and networks. Their endpoints and services go with them.
     fn take_away(&mut self, update: &NetworkMapUpdate, all: &mut All) {
         for id in &update.removed_networks {
             self.remove_network(*id, all);
@@ -141,7 +139,7 @@ impl Planner {
         self.close_network(&table.part, all);
     }
 
-    /// The mesh namespace outlives the ingress network: everything of it goes one by one.
+    /// The mesh namespace outlives the ingress network, so each entry has to be removed separately.
     fn leave_ingress(&mut self, table: &Table, all: &mut All) {
         let changes = all.entry(Scope::Mesh).or_default();
         let empty = Table::new(table.part.clone());
@@ -209,7 +207,7 @@ impl Planner {
         }
     }
 
-    /// A network balances from its first virtual address on.
+    /// A network is load-balanced from its first virtual IP on.
     fn prepare_for(&mut self, part: &ServicePart, all: &mut All) {
         let Some((scope, _, fabric)) = self.side(part.network) else { return };
         if !fabric.is_balanced() && has_virtual_address(part) {
@@ -217,7 +215,7 @@ impl Planner {
         }
     }
 
-    /// Containers that were there before their network was.
+    /// Attaches the containers that arrived before their network did.
     fn readmit(&mut self, network: NetworkId, all: &mut All) {
         let containers: Vec<LocalContainer> = self.containers.values().cloned().collect();
         for end in containers.iter().flat_map(|container| &container.links) {
@@ -243,8 +241,8 @@ impl Planner {
         self.admit_peer(&membership, all);
     }
 
-    /// Services and endpoints: their routes at once; what is balanced is answered, and which tasks
-    /// of the ingress network may be others.
+    /// Applies services and endpoints, and updates their routes at once. Returns the services to
+    /// rebalance, and the ingress tasks that may have changed.
     fn put_parts(
         &mut self,
         update: &NetworkMapUpdate,
@@ -305,7 +303,8 @@ impl Planner {
         (services, tasks)
     }
 
-    /// Endpoints that have other addresses now leave those that they had, before others get them.
+    /// Endpoints whose addresses have changed release the old ones before other endpoints take
+    /// them.
     fn leave_places(&mut self, update: &NetworkMapUpdate, all: &mut All) {
         for part in &update.endpoints {
             let Some((scope, table, fabric)) = self.side(part.network) else { continue };
@@ -317,7 +316,7 @@ impl Planner {
         }
     }
 
-    /// Takes from a service what it has no more.
+    /// Removes the addresses and ports that a service no longer has.
     fn withdraw(&mut self, network: NetworkId, service: ServiceId, all: &mut All) {
         if let Some(overlay) = self.overlays.get_mut(&network) {
             let Overlay { table, fabric, virtuals } = overlay;
@@ -344,7 +343,7 @@ impl Planner {
     }
 }
 
-/// It may change which ports are published, or the addresses of nodes.
+/// Returns `true` if the update may change the published ports or the addresses of nodes.
 fn touches_ports(update: &NetworkMapUpdate) -> bool {
     !(update.services.is_empty()
         && update.removed_services.is_empty()

@@ -1,8 +1,6 @@
-//! Images from files: `docker save` and OCI archives.
+//! Imports the images in a `docker save` or OCI archive.
 //!
-//! Owns: finding configuration and layers inside an archive, whichever form it has.
-//! Does not know: registries.
-//! Invariant: everything that has a digest in the archive is checked against it before it counts.
+//! Every blob whose digest the archive states is verified against it before it is used.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -25,10 +23,10 @@ use crate::store::DiskStore;
 use crate::store::layers::{LayerPosition, StoredLayer, places};
 use crate::tar::{Kind, Source, Tape};
 
-/// Tells how far a load is.
+/// A callback that reports the progress of a load.
 pub(crate) type Progress<'a> = dyn FnMut(ImageProgress) + 'a;
 
-/// Loads every image of the archive in `path`, a file of ours inside an ingest directory.
+/// Loads every image of the archive at `path`, which must be in an ingest directory.
 pub(crate) fn load(
     store: &DiskStore,
     path: &Path,
@@ -105,7 +103,7 @@ fn oci_images(index: &Index) -> Result<Vec<ArchivedImage>, RuntimeError> {
     Ok(images)
 }
 
-/// The manifest for this machine below an entry; `None` when it has none.
+/// Returns the manifest for this machine below an entry, if there is one.
 fn oci_manifest(
     index: &Index,
     entry: &Descriptor,
@@ -200,7 +198,7 @@ fn add_layer(
     Ok(kept)
 }
 
-/// Where the entries of an uncompressed archive are.
+/// The positions of the entries in an uncompressed archive.
 struct Index {
     path: PathBuf,
     entries: BTreeMap<String, EntryContent>,
@@ -281,7 +279,7 @@ impl Index {
         Ok(bytes)
     }
 
-    /// A document named by its digest.
+    /// Reads a document by its digest.
     fn blob(&self, digest: &str) -> Result<Vec<u8>, RuntimeError> {
         if !registry::is_digest(digest) {
             return Err(invalid("archive", format!("{digest:?} is not a digest")));
@@ -303,7 +301,7 @@ impl Source for BufReader<File> {
     }
 }
 
-/// Symbolic links are relative to their directory, hard links to the archive's top.
+/// A symlink is relative to its directory, and a hard link to the top of the archive.
 fn link_target(name: &str, target: &str, symbolic: bool) -> String {
     let mut parts: Vec<&str> = if symbolic { name.split('/').collect() } else { Vec::new() };
     parts.pop();
@@ -317,7 +315,7 @@ fn link_target(name: &str, target: &str, symbolic: bool) -> String {
     parts.join("/")
 }
 
-/// The archive itself when it is not compressed, else an uncompressed copy beside it.
+/// Returns the archive itself if it is uncompressed, or else an uncompressed copy next to it.
 fn plain_file(path: &Path) -> io::Result<PathBuf> {
     let mut start = Vec::new();
     let mut file = File::open(path)?;
@@ -356,11 +354,11 @@ pub(crate) const OCI_INDEX: &str = "index.json";
 const CONTAINERD_NAME: &str = "io.containerd.image.name";
 pub(crate) const REF_NAME: &str = "org.opencontainers.image.ref.name";
 
-/// An archive of hundreds of images has fewer.
+/// Even an archive of hundreds of images has fewer entries.
 const ENTRIES_MAX: usize = 100_000;
 const LINKS_MAX: u32 = 16;
-/// Written before the room is looked at again.
+/// How much is written between two checks of the free disk space.
 const PIECE_BYTES: u64 = 1 << 20;
-/// Number of bytes at the start of a file that tell how it is compressed.
+/// How many bytes at the start of a file identify its compression.
 const START_BYTES: u64 = 8;
 const NESTING_MAX: u32 = 3;

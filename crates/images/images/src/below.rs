@@ -1,8 +1,7 @@
-//! The layers below one, seen together.
+//! Looks up paths in a stack of layers as overlayfs would, without mounting them.
 //!
-//! Owns: the rules of overlayfs for what a lower layer shows and what it hides.
-//! Does not know: the layer on top of them.
-//! Invariant: no link is followed: a path is found only where its directories are directories.
+//! Whiteouts and opaque directories hide the entries of lower layers. Symlinks are never followed,
+//! so a path is found only if all of its parents are real directories.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -17,7 +16,7 @@ use nix::sys::stat::{FileStat, Mode};
 
 use crate::files::{OPAQUE, attribute, find_at, is_dir, is_whiteout};
 
-/// Directories of layers, the highest first.
+/// A read-only view of several layer directories.
 pub(crate) struct Below {
     layers: Rc<Vec<OwnedFd>>,
     /// Directory of the last lookup, kept because most lookups are for its neighbours.
@@ -25,7 +24,7 @@ pub(crate) struct Below {
 }
 
 impl Below {
-    /// `layers` are their directories, lowest first.
+    /// `layers` are the layers' directories, lowest first.
     pub(crate) fn open(layers: &[PathBuf]) -> io::Result<Self> {
         let flags = OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let open = |path: &PathBuf| Ok(open(path, flags, Mode::empty())?);
@@ -33,7 +32,7 @@ impl Below {
         Ok(Self { layers: Rc::new(layers), last: RefCell::default() })
     }
 
-    /// Finds the entry at `path`; a link is found itself, not its target.
+    /// Finds the entry at `path`. For a symlink, that is the link itself.
     pub(crate) fn find(&self, path: &Path) -> io::Result<Option<(OwnedFd, FileStat)>> {
         let Some(name) = path.file_name() else { return Ok(None) };
         for directory in self.directory(path.parent().unwrap_or(Path::new("")))?.iter() {
@@ -46,7 +45,7 @@ impl Below {
         Ok(None)
     }
 
-    /// Names that any layer has in a directory, also those that a higher one hides.
+    /// Returns the names that any layer has in a directory, including hidden ones.
     pub(crate) fn names(&self, path: &Path) -> io::Result<BTreeSet<OsString>> {
         let mut names = BTreeSet::new();
         for layer in self.directory(path)?.iter() {
@@ -55,7 +54,7 @@ impl Below {
         Ok(names)
     }
 
-    /// The directories that are seen as one at `path`; none when it is no directory.
+    /// Returns the directories that are merged at `path`, or none if it is not a directory.
     fn directory(&self, path: &Path) -> io::Result<Rc<Vec<OwnedFd>>> {
         // Continuing from the last directory keeps a descent linear in its depth.
         let last = self.last.borrow().clone();

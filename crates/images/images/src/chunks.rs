@@ -38,10 +38,10 @@ impl Read for ChunkReader {
     }
 }
 
-/// Work of a thread that writes.
+/// Blocking work that writes a stream's content.
 pub type Writing = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
-/// Runs `write` in a thread and streams its output as it comes.
+/// Runs `write` on a blocking thread, and streams its output as it is produced.
 pub fn pieces(write: Writing) -> BoxStream<io::Result<Bytes>> {
     let (sender, receiver) = mpsc::channel(OUTPUT_PIECES_MAX);
     tokio::task::spawn_blocking(move || {
@@ -54,7 +54,7 @@ pub fn pieces(write: Writing) -> BoxStream<io::Result<Bytes>> {
     Box::pin(ReceiverStream::new(receiver))
 }
 
-/// Sends what is written in pieces.
+/// Sends the written bytes to a channel in chunks.
 struct Pieces {
     sender: mpsc::Sender<io::Result<Bytes>>,
     piece: Vec<u8>,
@@ -84,7 +84,7 @@ impl Write for Pieces {
 const PIECE_BYTES: usize = 256 * 1024;
 const OUTPUT_PIECES_MAX: usize = 4;
 
-/// Hands an archive over to a thread, until either is gone.
+/// Forwards a stream to a [`ChunkReader`], until the stream ends or the reader is dropped.
 pub fn feed(
     mut archive: BoxStream<io::Result<Bytes>>,
     sender: mpsc::Sender<io::Result<Bytes>>,
@@ -106,5 +106,5 @@ pub fn feed(
 
 pub const PIECES_MAX: usize = 16;
 
-/// Between two pieces of an archive that is sent.
+/// How long a sender may pause between two chunks.
 const SILENCE_MAX: std::time::Duration = std::time::Duration::from_secs(60);

@@ -1,8 +1,7 @@
-//! New images: of a container's layer, or of an archive of files.
+//! Creates images from a container's writable layer (`commit`) or from a tar archive (`import`).
 //!
-//! Owns: their configuration and history.
-//! Does not know: whether the container was paused for it.
-//! Invariant: the new layer takes the same way into the store as one that was pulled.
+//! It writes their configuration and history. The new layer enters the store through the same code
+//! as a pulled layer.
 
 use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
@@ -30,18 +29,18 @@ use crate::store::DiskStore;
 use crate::store::layers::{Loose, places};
 use crate::tree::write_own_layer;
 
-/// Description of an image that is to be made.
+/// The settings of an image to create.
 #[derive(Clone, Debug, Default)]
 pub struct NewImage {
-    /// Its name; without a tag that is `latest`.
+    /// The image's name. The tag defaults to `latest`.
     pub reference: Option<String>,
     /// The `config` object of its configuration.
     pub config: Value,
-    /// Instructions of a Dockerfile that are applied to `config`.
+    /// Dockerfile instructions to apply to `config`.
     pub changes: Vec<String>,
     pub author: String,
     pub comment: String,
-    /// `os[/architecture[/variant]]`. Empty: that of the container's image, or of this machine.
+    /// `os[/architecture[/variant]]`. If empty, that of the container's image or of this machine.
     pub platform: String,
 }
 
@@ -74,7 +73,7 @@ impl ImageStore {
         draft.record(store, &base, layers, copy_layer(store, upper)?)
     }
 
-    /// Makes an image of one layer from an archive of files, compressed or not.
+    /// Creates a single-layer image from a tar archive, which may be compressed.
     pub fn import_image(
         &self,
         archive: BoxStream<io::Result<Bytes>>,
@@ -100,7 +99,7 @@ impl ImageStore {
     }
 }
 
-/// Unpacks the archive of a container's layer while it is written.
+/// Archives a container's layer on one thread while unpacking it on another.
 fn copy_layer(store: &DiskStore, upper: Root) -> Result<(Loose, String), RuntimeError> {
     let (mut reader, writer) = io::pipe().map_err(|error| failed(STEP, &error))?;
     std::thread::scope(|scope| {
@@ -120,12 +119,11 @@ fn copy_layer(store: &DiskStore, upper: Root) -> Result<(Loose, String), Runtime
     })
 }
 
-/// A new image's description, checked before any file is read.
+/// A new image's settings, validated before any file is read.
 pub struct ImageDraft {
     references: Vec<String>,
-    /// Fields of its configuration, which replace those of the image below.
+    /// The configuration fields that replace those of the base image.
     fields: Map<String, Value>,
-    /// Its entry in the history.
     step: Map<String, Value>,
 }
 
@@ -158,7 +156,7 @@ impl ImageDraft {
         Ok(Self { references, fields, step })
     }
 
-    /// Records the image: `loose` on top of `layers`, whose configuration is `base`.
+    /// Records an image with the new layer on top of `layers`, whose configuration is `base`.
     fn record(
         self,
         store: &DiskStore,
@@ -207,7 +205,7 @@ impl ImageDraft {
 
 const STEP: &str = "make the image";
 const PLATFORM: [&str; 3] = ["os", "architecture", "variant"];
-/// Settings that an image can have; the others of a container, such as its host name, are its own.
+/// The settings that an image can have. Others, such as the host name, belong to the container.
 const CONFIG_FIELDS: [&str; 13] = [
     "User",
     "ExposedPorts",
@@ -223,5 +221,5 @@ const CONFIG_FIELDS: [&str; 13] = [
     "OnBuild",
     "Shell",
 ];
-/// As much as a pipe holds.
+/// The capacity of a pipe.
 const BUFFER_BYTES: usize = 64 * 1024;

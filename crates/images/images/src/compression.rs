@@ -1,15 +1,13 @@
-//! Plain bytes of what may be compressed.
+//! Decompresses gzip, zstd, xz and bzip2 streams.
 //!
-//! Owns: the forms that are understood, told by their first bytes and never by a name.
-//! Does not know: what is inside.
-//! Invariant: memory is bounded whatever the input claims.
+//! The format is detected from the first bytes, never from a name or media type. Memory use is
+//! bounded, whatever the input claims.
 
 use std::io::{self, BufReader, Read};
 
 use bzip2::bufread::MultiBzDecoder;
 use lzma_rust2::XzReader;
 
-/// A way to make an archive smaller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Compression {
     Gzip,
@@ -19,7 +17,7 @@ pub(crate) enum Compression {
 }
 
 impl Compression {
-    /// `None` for what is not compressed.
+    /// Returns `None` for uncompressed data.
     pub(crate) fn of(start: &[u8]) -> Option<Self> {
         match start {
             [0x1f, 0x8b, ..] => Some(Self::Gzip),
@@ -31,7 +29,7 @@ impl Compression {
     }
 }
 
-/// The plain bytes of what may be compressed.
+/// Wraps a reader that may or may not be compressed.
 pub(crate) fn decompress<'a>(mut reader: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     // A connection may bring the first bytes one by one.
     let mut start = Vec::new();
@@ -47,5 +45,5 @@ pub(crate) fn decompress<'a>(mut reader: impl Read + 'a) -> io::Result<Box<dyn R
     })
 }
 
-/// Twice what `xz -9` needs.
+/// Twice the memory that decompressing `xz -9` needs.
 const XZ_KIB_MAX: u32 = 128 * 1024;

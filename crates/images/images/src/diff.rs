@@ -1,8 +1,7 @@
-//! Differences between a container's own layer and those below it.
+//! Lists what a container has changed, for `docker diff`.
 //!
-//! Owns: reading the marks of overlayfs as docker's kinds of change.
-//! Does not know: how the layer is reached.
-//! Invariant: no link is followed, whatever the container does meanwhile.
+//! It compares the writable layer with the layers below it, and reads overlayfs whiteouts as
+//! deletions. Symlinks are never followed, even if the container changes its files meanwhile.
 
 use std::io;
 use std::path::Path;
@@ -17,7 +16,7 @@ const CHANGED: u8 = 0;
 const ADDED: u8 = 1;
 const DELETED: u8 = 2;
 
-/// Paths with docker's number for their kind of change, sorted.
+/// Returns the changed paths in sorted order, each with Docker's number for the kind of change.
 pub fn changes(layer: &Root, Lower(below): &Lower) -> io::Result<Vec<(String, u8)>> {
     let mut walk = Walk::new(layer, Mounts::Enter)?;
     let mut found = Vec::new();

@@ -1,7 +1,4 @@
-//! Digests of what passes through.
-//!
-//! Owns: their text form. Does not know: what is hashed.
-//! Invariant: a digest covers every byte that was read, whoever read it.
+//! Readers and writers that compute the SHA-256 digest of the bytes that pass through them.
 
 use std::io::{self, Read, Write};
 
@@ -10,7 +7,7 @@ use ring::digest::{Context, SHA256};
 
 use crate::tar::Source;
 
-/// Hashes what passes through.
+/// Hashes every byte that is read through it.
 pub(crate) struct HashingReader<R> {
     inner: R,
     context: Context,
@@ -21,12 +18,12 @@ impl<R: Read> HashingReader<R> {
         Self { inner, context: Context::new(&SHA256) }
     }
 
-    /// `sha256:…` of the bytes read so far.
+    /// Returns the digest of the bytes read so far.
     pub(crate) fn current(&self) -> String {
         digest_text(self.context.clone().finish().as_ref())
     }
 
-    /// `sha256:…` of all bytes read.
+    /// Returns the digest of all bytes read.
     pub(crate) fn finish(self) -> String {
         digest_text(self.context.finish().as_ref())
     }
@@ -42,7 +39,7 @@ impl<R: Read> Read for HashingReader<R> {
 
 impl<R: Read> Source for &mut HashingReader<R> {}
 
-/// Hashes and counts what is written, and keeps nothing of it.
+/// Hashes and counts the written bytes, and discards them.
 pub(crate) struct Measure {
     context: Context,
     bytes: u64,
@@ -55,7 +52,7 @@ impl Default for Measure {
 }
 
 impl Measure {
-    /// `sha256:…` of all that was written, and its length.
+    /// Returns the digest and the length of everything that was written.
     pub(crate) fn finish(self) -> (String, u64) {
         (digest_text(self.context.finish().as_ref()), self.bytes)
     }

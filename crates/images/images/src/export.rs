@@ -13,11 +13,9 @@ use crate::save::{NamedImage, save};
 use crate::store::DiskStore;
 
 impl ImageStore {
-    /// The images of these names as one archive. A name without a tag means all tags that its
-    /// repository has here; an id brings no name.
-    ///
-    /// # Errors
-    /// When one is not there.
+    /// Streams the named images as one archive, and fails if one is missing. A name without a tag
+    /// selects all local tags of its repository. An image that is selected by ID is saved without a
+    /// name.
     pub fn save_images(
         &self,
         names: &[String],

@@ -1,8 +1,7 @@
-//! Archives unpacked into the file tree of a container.
+//! Extracts an archive into a container's file system, for `docker cp` and `ADD`.
 //!
-//! Owns: docker's rules about what may replace what.
-//! Does not know: how the tree is reached. Invariant: nothing outside the root is made or changed,
-//! whatever links the archive holds or a program inside makes meanwhile.
+//! Docker's rules decide which existing entries may be replaced. Nothing outside the root is
+//! created or changed, whatever symlinks the archive contains or the container creates meanwhile.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -22,8 +21,8 @@ use crate::room::Room;
 use crate::tar::{Entry, Kind, Tape};
 use crate::unpack::{attributes, bad, clean_path, create, modified};
 
-/// Unpacks `archive`, compressed or not, into the directory `base` of `root`. All belongs to
-/// `owner` when there is one.
+/// Extracts `archive`, which may be compressed, into the directory `base` of `root`. If `owner` is
+/// given, it owns all entries.
 pub fn extract(
     archive: impl Read + 'static,
     root: &Root,
@@ -33,8 +32,8 @@ pub fn extract(
     extract_with(archive, (root, base), owner, FileLocation::check)
 }
 
-/// Unpacks an archive as ADD does: an entry replaces whatever has its name, but for a directory
-/// that meets a directory. Links are followed as if `dir` were the root. Blocks.
+/// Extracts an archive as `ADD` does: each entry replaces whatever has its name, except that
+/// directories are merged. Symlinks are resolved as if `dir` were the root. Blocks.
 pub fn unpack_archive(archive: &Path, dir: &Path, owner: Option<(u32, u32)>) -> io::Result<()> {
     let mut room = Room::new(dir);
     let clear = |into: &FileLocation, entry: &Entry, _: &Path| {
@@ -47,7 +46,7 @@ pub fn unpack_archive(archive: &Path, dir: &Path, owner: Option<(u32, u32)>) -> 
     extract_with(File::open(archive)?, (&Root::open(dir)?, Path::new("")), owner, clear)
 }
 
-/// `true` if a plain file begins with an entry of a tar archive, compressed or not. Blocks.
+/// Returns `true` if a regular file starts with a tar entry, compressed or not. Blocks.
 #[must_use]
 pub fn is_archive(path: &Path) -> bool {
     matches!(
@@ -56,7 +55,7 @@ pub fn is_archive(path: &Path) -> bool {
     )
 }
 
-/// `clear` makes room for an entry, or refuses it.
+/// `clear` removes whatever is in an entry's way, or rejects the entry.
 fn extract_with(
     archive: impl Read + 'static,
     (root, base): (&Root, &Path),
@@ -90,13 +89,13 @@ fn extract_with(
     Ok(())
 }
 
-/// `None` for the directory itself.
+/// Returns `None` for the target directory itself.
 fn place(base: &Path, written: &[u8]) -> io::Result<Option<PathBuf>> {
     let path = clean_path(Path::new(OsStr::from_bytes(written)))?;
     Ok((!path.as_os_str().is_empty()).then(|| base.join(path)))
 }
 
-/// A name in a directory that is open.
+/// A name in an open directory.
 struct FileLocation {
     parent: OwnedFd,
     name: std::ffi::OsString,
@@ -117,7 +116,7 @@ impl FileLocation {
         Ok(Self { parent, name })
     }
 
-    /// Directories are filled, files replaced; neither takes the place of the other.
+    /// Directories are merged and files are replaced, but neither may replace the other.
     fn check(&self, entry: &Entry, path: &Path) -> io::Result<()> {
         let Some((_, stat)) = find_at(&self.parent, &self.name)? else { return Ok(()) };
         let path = path.display();

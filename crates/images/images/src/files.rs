@@ -1,8 +1,7 @@
-//! Files of a layer, by descriptors and names.
+//! Reads and writes the metadata of a layer's files, including overlayfs whiteouts and opaque
+//! directories.
 //!
-//! Owns: attributes of all kinds, and the markers of overlayfs.
-//! Does not know: archives, and which layer it is.
-//! Invariant: nothing here follows a link.
+//! Everything works on descriptors and single names, and never follows a symlink.
 
 use std::ffi::OsStr;
 use std::io;
@@ -14,19 +13,19 @@ use nix::sys::stat::{FileStat, SFlag, UtimensatFlags, utimensat};
 use nix::sys::time::TimeSpec;
 pub(crate) use safefs::{attribute, fd_path, find as find_at, is_dir, kind, remove_at as remove};
 
-/// Metadata of an entry: everything that it has besides its content.
+/// Everything that an entry has besides its content.
 #[derive(Clone, Debug)]
 pub(crate) struct Attributes {
     pub(crate) uid: u32,
     pub(crate) gid: u32,
     pub(crate) mode: u32,
     pub(crate) modified: TimeSpec,
-    /// Extended ones, without those that overlayfs keeps for itself.
+    /// The extended attributes, except for the private ones of overlayfs.
     pub(crate) extended: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 impl Attributes {
-    /// Of what `fd` is, a link or a directory too.
+    /// Reads the metadata of `fd`, which may also be a symlink or a directory.
     pub(crate) fn read(fd: &OwnedFd, stat: &FileStat) -> io::Result<Self> {
         let mut extended = Vec::new();
         for name in safefs::attribute_names(fd)? {
@@ -45,7 +44,8 @@ impl Attributes {
         })
     }
 
-    /// Owner first (it clears set-user-id and capabilities), then the rest; the time is last.
+    /// Sets the owner first, because that clears the setuid bit and capabilities, and the time
+    /// last.
     pub(crate) fn write(&self, fd: &OwnedFd) -> io::Result<()> {
         safefs::set_owner(fd, self.uid, self.gid)?;
         for (attribute, value) in &self.extended {
@@ -61,7 +61,7 @@ impl Attributes {
     }
 }
 
-/// An image must not be able to redirect a lookup by the notes that overlayfs writes to itself.
+/// Rejects the private attributes of overlayfs, with which an image could redirect lookups.
 pub(crate) fn is_allowed(attribute: &[u8]) -> bool {
     !attribute.starts_with(b"trusted.") && !attribute.starts_with(b"user.overlay.")
 }
@@ -74,18 +74,18 @@ pub(crate) fn modified(stat: &FileStat) -> TimeSpec {
     TimeSpec::new(stat.st_mtime, stat.st_mtime_nsec)
 }
 
-/// The sign by which overlayfs hides what lower layers have under a name.
+/// Returns `true` for a whiteout, which hides the same name in lower layers.
 pub(crate) fn is_whiteout(stat: &FileStat) -> bool {
     kind(stat) == SFlag::S_IFCHR && stat.st_rdev == 0
 }
 
-/// Where the link leads that `fd` is.
+/// Returns the target of the symlink `fd`.
 pub(crate) fn link_target(fd: &OwnedFd) -> io::Result<PathBuf> {
     Ok(PathBuf::from(readlinkat(fd, "")?))
 }
 
-/// A directory that nothing describes: whatever this process and the parent would give it, it is
-/// root's and everybody may look into it.
+/// Creates a directory that no archive entry describes. It is owned by root and readable by
+/// everyone, whatever the umask and the parent's attributes are.
 pub(crate) fn make_plain_dir(parent: &OwnedFd, name: &OsStr) -> io::Result<OwnedFd> {
     let dir = safefs::create_dir(parent, name)?;
     safefs::set_owner(&dir, 0, 0)?;
@@ -93,5 +93,5 @@ pub(crate) fn make_plain_dir(parent: &OwnedFd, name: &OsStr) -> io::Result<Owned
     Ok(dir)
 }
 
-/// The mark of a directory of which nothing below is seen.
+/// Marks a directory that hides the contents of the same directory in lower layers.
 pub(crate) const OPAQUE: &[u8] = b"trusted.overlay.opaque";

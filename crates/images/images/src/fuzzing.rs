@@ -14,7 +14,7 @@ use crate::settle::settle;
 use crate::store::DiskStore;
 use crate::unpack::unpack_layer;
 
-/// Bytes as a layer, unpacked into the empty folder `dest` and settled on `below`.
+/// Unpacks the bytes as a layer into the empty directory `dest`, and applies it on top of `below`.
 pub fn layer(bytes: &[u8], dest: &Path, below: &[PathBuf]) {
     // That garbage is refused is the rule.
     if let Ok(unpacked) = unpack_layer(bytes, dest) {
@@ -22,7 +22,7 @@ pub fn layer(bytes: &[u8], dest: &Path, below: &[PathBuf]) {
     }
 }
 
-/// Bytes as the archive of `image load`, into an image store in `folder`.
+/// Loads the bytes as an image archive into a store in `dir`.
 pub fn image_archive(bytes: &[u8], folder: &Path) {
     let path = folder.join("archive.tar");
     std::fs::write(&path, bytes).expect("the folder can be written");
@@ -30,7 +30,7 @@ pub fn image_archive(bytes: &[u8], folder: &Path) {
     drop(archive::load(&store, &path, &mut |_| {}));
 }
 
-/// Bytes as the documents of an image.
+/// Parses the bytes as a configuration, a manifest and an index.
 pub fn image_documents(bytes: &[u8]) {
     if let Ok(config) = ImageConfig::parse(bytes) {
         let _ = config.created_ms();
@@ -41,18 +41,18 @@ pub fn image_documents(bytes: &[u8]) {
     }
 }
 
-/// Bytes as the Dockerfile lines of `commit --change`.
+/// Applies the bytes as the Dockerfile instructions of `commit --change`.
 pub fn image_changes(bytes: &[u8]) {
     let changes = [String::from_utf8_lossy(bytes).into_owned()];
     drop(dockerfile::apply_changes(&mut serde_json::Map::new(), &changes));
 }
 
-/// A text as what a user names an image by.
+/// Parses the text as an image's name or ID.
 pub fn image_wanted(text: &str) {
     drop(parse_wanted(text));
 }
 
-/// Bytes as an archive that is copied into the tree at `root`.
+/// Extracts the bytes as an archive into the tree at `root`.
 pub fn copied_in(bytes: &[u8], root: &Path) {
     let root = safefs::Root::open(root).expect("the folder is there");
     drop(extract(std::io::Cursor::new(bytes.to_vec()), &root, Path::new(""), None));

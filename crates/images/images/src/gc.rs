@@ -1,9 +1,8 @@
-//! When layers are looked through for those that nobody needs.
+//! Schedules the garbage collection of unused layers.
 //!
-//! Owns: whose turn it is, and that no wish to look is lost.
-//! Does not know: what is looked through, nor how it is deleted.
-//! Invariant: whoever asks is followed by a whole look that begins after the question, once nobody
-//! collects layers that no record names yet.
+//! A pull or a build adds layers before any record names them, so it holds a [`LayersKept`] guard
+//! that postpones collection. No request is lost: each one is followed by a complete collection
+//! that starts after the request, once no guard is held.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,25 +12,25 @@ use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
 use crate::{ImageStore, Inner};
 
-/// The turns of those who collect layers and of the one who looks.
+/// Coordinates the holders of guards with the collector.
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
-    /// For reading: layers are collected. For writing: they are looked through. Taken for writing
-    /// only when it is free, so that nobody who collects waits behind one who would look.
+    /// Guards hold this for reading, and the collector for writing. The collector only ever tries
+    /// the lock, so that a pull never queues behind a waiting collector.
     lock: Arc<RwLock<()>>,
-    /// Somebody asked and nobody has begun to look since.
+    /// A collection was requested, and none has started since.
     due: AtomicBool,
 }
 
 impl Turns {
-    /// Whoever asks tries to look afterwards: nobody else may be at it.
+    /// The caller must try to collect afterwards, because nobody else may be about to.
     fn ask(&self) {
         self.due.store(true, Ordering::SeqCst);
     }
 
-    /// Looks, unless that is somebody else's turn: then they look again after it. The holder's end
-    /// and the next question cross without a gap: a question sets `due` before it tries the lock,
-    /// and `due` is read again after each time the lock was given back.
+    /// Collects if a collection is due. If the lock is taken, its holder collects afterwards. No
+    /// request can slip through, because a request sets `due` before it tries the lock, and every
+    /// holder reads `due` again after releasing it.
     fn look_if_due(&self, mut look: impl FnMut()) {
         while self.due.load(Ordering::SeqCst)
             && let Ok(_alone) = self.lock.try_write()
@@ -43,7 +42,8 @@ impl Turns {
     }
 }
 
-/// While it is there no layer is swept; what was asked for meanwhile is done at its end.
+/// Postpones garbage collection. A collection that was requested meanwhile runs when the last guard
+/// is dropped.
 #[derive(Debug)]
 pub struct LayersKept {
     inner: Arc<Inner>,
@@ -68,7 +68,7 @@ impl ImageStore {
     }
 }
 
-/// Waits for a look under way, which is short.
+/// Waits for a running collection, which is brief.
 pub(crate) async fn keep_layers(inner: &Arc<Inner>) -> LayersKept {
     let guard = Arc::clone(&inner.sweeping.lock).read_owned().await;
     LayersKept { inner: Arc::clone(inner), guard: Some(guard) }
@@ -83,20 +83,20 @@ impl Drop for LayersKept {
     }
 }
 
-/// Deletes layers and directories that nobody needs, at the latest when nobody adds any.
+/// Deletes unused layers and empties the trash, as soon as no guard is held.
 pub(crate) fn sweep_later(inner: &Arc<Inner>) {
     inner.sweeping.ask();
     look_later(inner);
 }
 
-/// Not when tokio has gone: a creation's thread may end after it.
+/// Does nothing if tokio has shut down, which a thread that creates a container can outlive.
 fn look_later(inner: &Arc<Inner>) {
     let Ok(handle) = tokio::runtime::Handle::try_current() else { return };
     let inner = Arc::clone(inner);
     handle.spawn_blocking(move || look(&inner));
 }
 
-/// As [`sweep_later`], on this thread.
+/// Like [`request_gc`], but on the current thread.
 pub(crate) fn sweep_now(inner: &Inner) {
     inner.sweeping.ask();
     look(inner);

@@ -15,8 +15,8 @@ pub struct StoredImage {
     pub size_bytes: u64,
     pub created_ms: Option<u64>,
     pub config_json: String,
-    /// Names of its layers in the store, lowest first. Earlier releases named each by the digest of
-    /// its archive; these go on serving until the image is pulled or loaded again.
+    /// The names of its layers in the store, lowest first. Earlier releases named each layer by the
+    /// digest of its archive, and those names stay valid until the image is pulled or loaded again.
     pub layers: Vec<String>,
 }
 

@@ -1,10 +1,9 @@
-//! The init layer, which lies between the image and the own layer of a standalone container
-//! or a build step.
+//! Creates the init layer, which lies between the image and the writable layer of a standalone
+//! container or a build step.
 //!
-//! Owns: the mount points that every container needs, `/etc/mtab` and `/.dockerenv`.
-//! Does not know: what is mounted there.
-//! Invariant: a start changes nothing in the container's own layer for these, so that neither its
-//! differences nor an image made of it show them.
+//! It holds the mount points that every container needs, `/etc/mtab` and `/.dockerenv`. Starting
+//! the container therefore adds nothing to its writable layer, and these files appear neither in
+//! `diff` nor in a committed image.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -25,7 +24,7 @@ use crate::files::{Attributes, is_dir, kind, link_target, make_plain_dir};
 /// The files that are mounted into the `/etc` of every container.
 pub const HOST_FILES: [&str; 3] = ["resolv.conf", "hostname", "hosts"];
 
-/// The layers below a container's own, seen together.
+/// A merged view of the layers below a container's writable layer.
 pub struct Lower(pub(crate) Below);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +35,7 @@ pub enum PathKind {
 }
 
 impl Lower {
-    /// The layers of an image, and the one in `init` if it is there.
+    /// Opens the layers of an image, plus the init layer if it exists.
     pub fn open(store: &ImageStore, layers: &[String], init: &Path) -> io::Result<Self> {
         let mut dirs: Vec<PathBuf> =
             layers.iter().map(|name| store.inner.store.files_dir(name)).collect();
@@ -44,7 +43,7 @@ impl Lower {
         Below::open(&dirs).map(Self)
     }
 
-    /// Makes the directory `init` for an image with these layers.
+    /// Creates the init layer for an image with these layers.
     pub fn make_init(store: &ImageStore, layers: &[String], init: &Path) -> io::Result<Self> {
         let Self(image) = Self::open(store, layers, init)?;
         fs::create_dir(init)?;
@@ -71,7 +70,7 @@ impl Lower {
         Self::open(store, layers, init)
     }
 
-    /// Makes the directory `init` with those of the mount points that the layers lack.
+    /// Creates an init layer with the mount points that the layers lack.
     pub fn make_mount_points(
         store: &ImageStore,
         layers: &[String],
@@ -113,7 +112,7 @@ impl Lower {
         })
     }
 
-    /// Follows links as the container would.
+    /// Returns the type of the file at `path`, following symlinks as the container would.
     pub fn kind(&self, path: &Path) -> io::Result<PathKind> {
         self.kind_of_resolved(&self.resolve(path)?)
     }

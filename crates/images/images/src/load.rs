@@ -18,7 +18,7 @@ use crate::room::Room;
 use crate::{ImageStore, Inner, STREAM_ITEMS_MAX, archive};
 
 impl ImageStore {
-    /// Progress, then a record for each image of the archive or the error.
+    /// Loads an archive. The stream yields progress, and then a record for each image or an error.
     pub fn load_image(
         &self,
         stream: BoxStream<std::io::Result<Bytes>>,
@@ -78,5 +78,5 @@ async fn load(
     Ok(())
 }
 
-/// Between two pieces of an archive.
+/// How long the sender may pause between two chunks.
 const CHUNK_LIMIT: Duration = Duration::from_secs(60);

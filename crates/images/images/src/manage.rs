@@ -39,7 +39,7 @@ impl ImageStore {
         })
     }
 
-    /// Gives an image another name.
+    /// Adds a name to an image.
     pub fn tag_image<'a>(
         &'a self,
         image: &'a str,
@@ -64,8 +64,8 @@ impl ImageStore {
         })
     }
 
-    /// Returns those of the IDs `among` whose image no container uses, and has no name unless `all`
-    /// is set.
+    /// Returns the IDs in `among` whose image no container uses. Unless `all` is set, only untagged
+    /// images count.
     #[must_use]
     pub fn unused_images(&self, among: &[String], all: bool) -> Vec<String> {
         let unused = |image: &StoredImage| {
@@ -76,8 +76,8 @@ impl ImageStore {
         self.inner.store.list().into_iter().filter(unused).map(|image| image.id).collect()
     }
 
-    /// Removes the images that [`Self::unused_images`] lists. Answers docker's lines and the bytes
-    /// that are free now.
+    /// Removes the images that [`Self::unused_images`] lists. Returns the lines that Docker prints,
+    /// and the bytes freed.
     pub fn prune_images<'a>(
         &'a self,
         among: &'a [String],
@@ -107,7 +107,8 @@ impl ImageStore {
         })
     }
 
-    /// Bytes of an image's layers, lowest first; nothing for an image that is not there.
+    /// Returns the size of each layer of an image, lowest first, or nothing if the image is
+    /// missing.
     pub fn layer_sizes<'a>(&'a self, image_id: &'a str) -> BoxFuture<'a, Vec<u64>> {
         Box::pin(async move {
             let image = self.inner.store.list().into_iter().find(|image| image.id == image_id);
@@ -121,7 +122,7 @@ impl ImageStore {
         })
     }
 
-    /// Bytes of all images together: layers that several have count once.
+    /// Returns the size of all images. Shared layers count once.
     #[must_use]
     pub fn images_size(&self) -> u64 {
         self.inner.store.layers_size()

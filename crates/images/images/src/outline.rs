@@ -1,8 +1,9 @@
-//! An archive without the contents of its files, from which it can be put together again.
+//! Stores a tar archive without its file contents, so that it can be reproduced byte for byte from
+//! the unpacked layer.
 //!
-//! Owns: the outline's form: zstd around records of literal bytes and of names of files.
-//! Does not know: tar; whether the files still lie where the archive named them.
-//! Invariant: an outline is a hint. Its result counts only after a comparison of digests.
+//! This is the idea of Docker's tar-split. An outline is a zstd stream of records, each holding
+//! either literal bytes or the name of a file. It is only a hint: a reproduced archive is used only
+//! if its digest matches.
 
 use std::cell::RefCell;
 use std::ffi::OsStr;
@@ -17,10 +18,10 @@ use safefs::Root;
 
 use crate::files::{fd_path, kind};
 
-/// Writes the outline of an archive while that is read.
+/// Writes the outline of an archive while the archive is read.
 pub(crate) struct Outline<'a> {
     out: BufWriter<zstd::Encoder<'static, &'a mut dyn Write>>,
-    /// Bytes that are still to come of a file which the outline only names.
+    /// The remaining bytes of a file that the outline refers to by name.
     skipped: u64,
     literal: u64,
 }
@@ -59,7 +60,7 @@ impl<'a> Outline<'a> {
     }
 }
 
-/// Shows an outline everything that is read.
+/// Passes everything that is read to an outline.
 pub(crate) struct Outlined<'a, 'b, R>(pub(crate) R, pub(crate) &'a RefCell<Outline<'b>>);
 
 impl<R: Read> Read for Outlined<'_, '_, R> {
@@ -88,7 +89,7 @@ pub(crate) fn recorded_digest(outline: &Path) -> io::Result<String> {
     String::from_utf8(bytes).map_err(io::Error::other)
 }
 
-/// Writes the archive again, and returns the digest that it had.
+/// Reproduces the archive, and returns the digest that the original had.
 pub(crate) fn replay(outline: &Path, files: &Path, out: &mut dyn Write) -> io::Result<String> {
     let mut records = BufReader::new(zstd::Decoder::new(File::open(outline)?)?);
     let (root, mut bytes) = (Root::open(files)?, Vec::new());
@@ -110,12 +111,13 @@ pub(crate) fn replay(outline: &Path, files: &Path, out: &mut dyn Write) -> io::R
     }
 }
 
-/// The outline's name, beside the directory of a layer's files.
+/// The name of the outline, next to the directory with the layer's files.
 pub(crate) const OUTLINE: &str = "outline";
 
 const LITERAL: u8 = 0;
 const FILE: u8 = 1;
 const END: u8 = 2;
 
-/// Headers of 300,000 files. Sparse files count too, and would else be on the disk twice.
+/// Enough for the headers of 300,000 files. Sparse files count too, since they would otherwise be
+/// stored twice.
 const LITERAL_BYTES_MAX: u64 = 256 * 1024 * 1024;

@@ -1,9 +1,7 @@
-//! Images from registries.
+//! Pulls an image from a registry or one of its mirrors.
 //!
-//! Owns: the choice of a platform, and which layers are fetched.
-//! Does not know: how a registry is asked, how layers are unpacked.
-//! Invariant: every byte that ends up in an image was checked against a digest that goes back to
-//! the manifest asked for.
+//! Missing layers are downloaded and unpacked in parallel. Every byte is verified against a digest
+//! that leads back to the requested manifest.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -34,7 +32,8 @@ use crate::{ImageStore, STREAM_ITEMS_MAX};
 type Sender = mpsc::Sender<Result<PullItem, RuntimeError>>;
 
 impl ImageStore {
-    /// Progress, then the record or the error.
+    /// Pulls an image. The stream yields progress, and then the image's record or an error.
+    /// Dropping it cancels the pull.
     pub fn pull_image(
         &self,
         reference: &str,
@@ -65,8 +64,8 @@ impl ImageStore {
     }
 }
 
-/// Pulls `reference` for this machine and records it. Unpacking that goes on after a failure lets
-/// go of `held` at its end.
+/// Pulls `reference` for this machine and records it. A thread that is still unpacking after a
+/// failure releases its clone of `held` when it finishes.
 async fn pull(
     store: &Arc<DiskStore>,
     reference: &str,
@@ -147,7 +146,7 @@ async fn pull_from(
     .await
 }
 
-/// Downloads and unpacks one layer, unless it is there; says whether it did.
+/// Downloads and unpacks a layer unless the store has it, and returns whether it was downloaded.
 async fn fetch_layer(
     session: Arc<Session>,
     store: Arc<DiskStore>,
@@ -201,7 +200,7 @@ async fn fetch_layer(
     }
 }
 
-/// Leaves the digest where it can be seen once the end has been read.
+/// Publishes the digest once the end of the input has been read.
 struct SharedReader<'a, R> {
     reader: &'a mut HashingReader<R>,
     digest: &'a std::cell::RefCell<Option<String>>,
@@ -217,11 +216,11 @@ impl<R: Read> Read for SharedReader<'_, R> {
     }
 }
 
-/// A full channel loses a step, which the next one makes up for.
+/// If the channel is full, the update is dropped, and the next one makes up for it.
 fn tell(progress: &Sender, id: &str, status: &str, current: u64, total: u64) {
     let item = ImageProgress { id: id.to_owned(), status: status.to_owned(), current, total };
     let _ = progress.try_send(Ok(PullItem::Progress(item)));
 }
 
-/// Docker's number.
+/// Docker's default.
 const LAYERS_AT_ONCE: usize = 3;

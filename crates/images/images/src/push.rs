@@ -1,7 +1,8 @@
-//! Images to registries.
+//! Pushes an image to a registry.
 //!
-//! Owns: which layers are sent, and the manifest. Does not know: how a registry is asked.
-//! Invariant: the tag is written last, when the repository has everything that it names.
+//! A layer is uploaded only if the registry neither has it nor can mount it from another
+//! repository. The tag is written last, once the repository has everything that the manifest refers
+//! to.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -31,11 +32,11 @@ use crate::save::{CONFIG, LAYER, MANIFEST, with_layers};
 use crate::store::archives::RemoteBlob;
 use crate::store::{DiskStore, familiar};
 
-/// News of a push.
+/// An update on the progress of a push.
 #[derive(Clone, Debug)]
 pub enum PushItem {
     Progress(ImageProgress),
-    /// The registry has the tag; digest and size are its manifest's.
+    /// The tag has been written. `digest` and `size` are those of its manifest.
     Pushed {
         tag: String,
         digest: String,
@@ -46,11 +47,8 @@ pub enum PushItem {
 type Sender = mpsc::Sender<Result<PushItem, RuntimeError>>;
 
 impl ImageStore {
-    /// Pushes the image of this name, or without a tag all that its repository has here. The push
-    /// ends when the stream is dropped.
-    ///
-    /// # Errors
-    /// When no image has the name.
+    /// Pushes the image with this name, and fails if there is none. A name without a tag pushes all
+    /// local tags of its repository. Dropping the stream cancels the push.
     pub fn push_image(
         &self,
         reference: &str,
@@ -115,7 +113,7 @@ impl ImageStore {
     }
 }
 
-/// The path of a blob's repository, if that is another one of the same registry.
+/// Returns the path of the blob's repository if it is another repository of the same registry.
 fn source<'a>(name: &ImageName, blob: &'a RemoteBlob) -> Option<&'a str> {
     let (registry, path) = blob.repository.split_once('/')?;
     (registry == name.registry && path != name.path).then_some(path)
@@ -129,7 +127,7 @@ struct Push<'a> {
 }
 
 impl Push<'_> {
-    /// Returns the manifest.
+    /// Pushes the image and returns its manifest.
     async fn image(&self, image: &StoredImage) -> Result<String, RuntimeError> {
         let diff_ids = ImageConfig::parse(image.config_json.as_bytes())?.rootfs.diff_ids;
         let mut layers = Vec::new();
@@ -170,7 +168,7 @@ impl Push<'_> {
         Ok(blob)
     }
 
-    /// Looks for the layer in each form in which it was pulled or pushed.
+    /// Looks in the registry for each blob as which the layer was pulled or pushed before.
     async fn find(&self, layer: &str) -> Result<Option<(RemoteBlob, String)>, RuntimeError> {
         let (known, mut asked) = (self.store.blobs_of(layer), BTreeSet::new());
         for blob in &known {
@@ -203,7 +201,7 @@ impl Push<'_> {
     }
 }
 
-/// The layer with gzip, which every puller reads, in a file without a name.
+/// Compresses a layer into an unnamed temporary file. It uses gzip, which every client can read.
 fn compress(store: &DiskStore, layer: &str) -> Result<(RemoteBlob, File), RuntimeError> {
     let dir = store.ingest_path()?;
     let write = || {
@@ -239,7 +237,8 @@ impl Write for Spool {
     }
 }
 
-/// OCI's name for a type of layer: some pullers refuse docker's names in OCI's manifest.
+/// Returns the OCI name of a layer's media type, because some clients reject Docker's names in an
+/// OCI manifest.
 fn oci_type(media_type: &str) -> String {
     let compression = ["gzip", "zstd"].into_iter().find(|end| media_type.ends_with(end));
     compression.map_or_else(|| LAYER.to_owned(), |end| format!("{LAYER}+{end}"))
@@ -252,11 +251,11 @@ fn step(diff_id: &str, status: &str, current: u64, total: u64) -> PushItem {
 
 const EXISTS: &str = "Layer already exists";
 
-/// Docker's number.
+/// Docker's default.
 const LAYERS_AT_ONCE: usize = 5;
 
-/// Other repositories that one token names; it has to fit into a header.
+/// How many other repositories a token may name. It has to fit into a header.
 const SOURCES_MAX: usize = 8;
 
-/// Items waiting for a slow reader.
+/// How many progress items may wait for a slow reader.
 const ITEMS_MAX: usize = 256;

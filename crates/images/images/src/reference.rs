@@ -1,15 +1,12 @@
-//! What a user may mean by the text of a reference.
+//! Decides whether a reference that a user wrote is an image's name, its ID, or possibly both.
 //!
-//! Owns: telling identities of images from their names.
-//! Does not know: which images exist; the grammar of names is the types'.
-//! Invariant: a full identity is never taken for a name.
+//! A full ID is never treated as a name.
 
 use interfaces::runtime::RuntimeError;
 use registry::parse_name;
 use types::ImageName;
 
-/// Possible meaning of an image reference that a user has written: a name, or an ID that may be a
-/// name too.
+/// An image reference: a name, or an ID prefix that could also be a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReferenceMeaning {
     /// `sha256:…` of a configuration, or at least [`SHORT_ID_MIN`] of its first digits; these may
@@ -21,7 +18,7 @@ pub(crate) enum ReferenceMeaning {
     Name(ImageName),
 }
 
-/// Understands a name or an id.
+/// Parses a name or an ID.
 pub(crate) fn parse_wanted(text: &str) -> Result<ReferenceMeaning, RuntimeError> {
     let hex = text.strip_prefix("sha256:").unwrap_or(text);
     let is_hex = !hex.is_empty() && hex.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
@@ -32,7 +29,7 @@ pub(crate) fn parse_wanted(text: &str) -> Result<ReferenceMeaning, RuntimeError>
     parse_name(text).map(ReferenceMeaning::Name)
 }
 
-/// Shorter ones are taken for names.
+/// Shorter hexadecimal strings are treated as names.
 const SHORT_ID_MIN: usize = 4;
 
 #[cfg(test)]

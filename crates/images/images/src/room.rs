@@ -1,20 +1,19 @@
-//! Room on the disk of images.
+//! Keeps images from filling the disk.
 //!
-//! Owns: how much of it images may take.
-//! Does not know: what is written.
-//! Invariant: what a node must write down of itself has room, however large an image is.
+//! Part of the disk is reserved, so that the node can still write its own state however large an
+//! image is.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use nix::sys::statvfs::statvfs;
 
-/// Room for what is written bit by bit. Looks at the disk the more often the fuller it is, because
-/// others write, too.
+/// Checks the free space for data that is written piece by piece. Other processes write too, so it
+/// checks more often as the disk fills up.
 #[derive(Debug)]
 pub(crate) struct Room {
     dir: PathBuf,
-    /// Bytes until the next look.
+    /// The bytes that may be written before the next check.
     left: u64,
 }
 
@@ -23,10 +22,7 @@ impl Room {
         Self { dir: dir.to_owned(), left: 0 }
     }
 
-    /// Before a file of so many bytes is written.
-    ///
-    /// # Errors
-    /// As the kernel says it of a full disk.
+    /// Call this before writing `bytes`. It fails with the kernel's error for a full disk.
     pub(crate) fn take(&mut self, bytes: u64) -> io::Result<()> {
         let taken = bytes.next_multiple_of(BLOCK_BYTES).saturating_add(BLOCK_BYTES);
         if taken > self.left {
@@ -41,8 +37,8 @@ impl Room {
     }
 }
 
-/// Returns the bytes that images may still take of the disk. The last twentieth of the disk is not
-/// theirs; without free inodes there are none.
+/// Returns how many bytes images may still use. The last 5% of the disk are reserved, and the
+/// result is zero if inodes are running out.
 pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
     let disk = statvfs(dir)?;
     // Some file systems do not count them.
@@ -53,14 +49,14 @@ pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
     Ok((disk.blocks_free() * disk.fragment_size()).saturating_sub(kept))
 }
 
-/// Records, logs of the daemon, and what a starting container needs.
+/// Enough for records, the daemon's logs and starting containers.
 const BYTES_KEPT_MAX: u64 = 256 << 20;
 const INODES_KEPT: u64 = 1_000;
 
 /// Disk space of a small file in bytes, without its entry in a directory.
 const BLOCK_BYTES: u64 = 4096;
 
-/// Written without a look at most.
+/// The most that is written between two checks.
 const LOOK_BYTES: u64 = 64 << 20;
 
 #[cfg(test)]

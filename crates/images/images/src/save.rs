@@ -1,10 +1,9 @@
-//! Images written to an archive, as `docker save` writes them.
+//! Writes images as a tar archive in the format of `docker save`, with both Docker's and OCI's
+//! metadata.
 //!
-//! Owns: the documents around the layers, of docker and of OCI.
-//! Does not know: who reads it.
-//! Invariant: a layer's archive is the same each time. It is written twice, the first time only for
-//! its digest and length, so that nothing of it has to lie on the disk. An image keeps its id
-//! unless the store has to pack one of its layers anew.
+//! A layer's archive is the same every time. It is generated twice, first only for its digest and
+//! length, so that it never has to be stored on disk. An image keeps its ID unless one of its
+//! layers has to be repacked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -67,7 +66,7 @@ pub(crate) fn save(
     archive.out.flush()
 }
 
-/// The image's configuration with its layers as they are written here.
+/// Returns the image's configuration with the digests of the layers as they are written here.
 pub(crate) fn with_layers(config: &str, digests: Value) -> io::Result<String> {
     let mut document: Value = serde_json::from_str(config)?;
     if document["rootfs"]["diff_ids"] == digests {
@@ -79,7 +78,7 @@ pub(crate) fn with_layers(config: &str, digests: Value) -> io::Result<String> {
     Ok(document.to_string())
 }
 
-/// Something that is found by its digest.
+/// A file in the archive that is addressed by its digest.
 #[derive(Clone, Debug)]
 struct Blob {
     kind: &'static str,
@@ -100,7 +99,7 @@ impl Blob {
     }
 }
 
-/// The archive around everything.
+/// Writes the outer archive.
 struct Archive<'a> {
     out: &'a mut dyn Write,
     written: BTreeSet<String>,

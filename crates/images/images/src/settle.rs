@@ -1,12 +1,12 @@
-//! Makes a layer that was unpacked alone fit those below it.
+//! Applies a layer that was unpacked on its own to the layers below it.
 //!
-//! Owns: what a layer does not say itself but takes from below: the directories around its files,
-//! what its marks remove, files that it only names. The rules are those of the OCI image
-//! specification (layer.md): a layer is applied on top of what is there, and its marks concern
-//! lower layers only, wherever they stand in the archive.
-//! Does not know: archives, and where layers are kept.
-//! Invariant: every mark that is left hides something. Overlayfs shows one that hides nothing as a
-//! broken entry.
+//! A layer can depend on lower ones: for the metadata of parent directories that it omits, for the
+//! paths that its whiteouts remove, and for the targets of hard links. The rules are those of the
+//! OCI image specification (layer.md). In particular, whiteouts affect only lower layers, wherever
+//! they appear in the archive.
+//!
+//! Only whiteouts that hide something are written, because overlayfs shows the others as broken
+//! entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -27,7 +27,7 @@ use crate::files::{
 };
 use crate::unpack::{Layer, Needs, bad};
 
-/// Settles the layer in `dest` on `below`, the directories of settled layers, lowest first.
+/// Applies the layer in `dest` on top of `below`, the directories of applied layers, lowest first.
 pub(crate) fn settle(dest: &Path, needs: Needs, below: &[PathBuf]) -> io::Result<()> {
     if needs.is_empty() {
         return Ok(());
@@ -61,10 +61,10 @@ struct Settler {
     undescribed: BTreeSet<PathBuf>,
     /// Directories that are links below, and where these lead.
     moved: Vec<(PathBuf, PathBuf)>,
-    /// Marks, by paths without links.
+    /// The whiteouts, by their resolved paths.
     removed: BTreeSet<PathBuf>,
     emptied: BTreeSet<PathBuf>,
-    /// Of directories in which something was changed.
+    /// The original times of the directories that were changed.
     times: BTreeMap<PathBuf, TimeSpec>,
 }
 
@@ -79,7 +79,7 @@ struct Merge {
 }
 
 impl Settler {
-    /// Sorted, so that a mark is known before those below it are looked up.
+    /// Goes in sorted order, so that a whiteout is known before the paths below it are looked up.
     fn note_marks(&mut self, needs: &Needs) -> io::Result<()> {
         // They are about what was there before, so links of this layer do not count.
         for path in &needs.removed {
@@ -96,7 +96,7 @@ impl Settler {
         Ok(())
     }
 
-    /// As it was before this layer; `None` where links lead in a circle, so that nothing is there.
+    /// Resolves a path in the lower layers. Returns `None` for a symlink loop.
     fn resolve_below(&self, path: &Path) -> io::Result<Option<PathBuf>> {
         match resolve(path, |path| target_of(self.below.find(path)?)) {
             Err(error) if error.raw_os_error() == Some(libc::ELOOP) => Ok(None),
@@ -104,7 +104,7 @@ impl Settler {
         }
     }
 
-    /// `path` with its directories as they are found when all layers are seen together.
+    /// Resolves the directories of `path` in the merged view of all layers.
     fn real(&self, path: &Path) -> io::Result<PathBuf> {
         let directory = path.parent().unwrap_or(Path::new(""));
         let directory = resolve(directory, |path| self.link_at(path))?;
@@ -121,7 +121,8 @@ impl Settler {
         }
     }
 
-    /// Finds the entry that lower layers have at `path`, unless a mark of this layer hides it.
+    /// Finds the entry that the lower layers have at `path`, unless a whiteout of this layer hides
+    /// it.
     fn find_below(&self, path: &Path) -> io::Result<Option<(OwnedFd, FileStat)>> {
         if self.removed.contains(path) || self.is_within_marks(path) {
             return Ok(None);
@@ -134,8 +135,8 @@ impl Settler {
         above.any(|above| self.removed.contains(above) || self.emptied.contains(above))
     }
 
-    /// A directory that the layer has only for what is in it: it is as it was, and where it was a
-    /// link, its content belongs to where that leads.
+    /// Handles a directory that exists only to hold the layer's entries. It keeps the metadata that
+    /// it has below. If it is a symlink there, its contents move to the link's target.
     fn dress_parent(&mut self, path: &Path) -> io::Result<()> {
         let path = self.where_moved(path);
         if !self.undescribed.contains(&path) {
@@ -238,7 +239,7 @@ impl Settler {
         Ok(())
     }
 
-    /// Directories below `old` are now below `new`.
+    /// Records that the directories below `old` are now below `new`.
     fn follow(&mut self, old: &Path, new: &Path) {
         let renamed = |path: &PathBuf| -> Option<PathBuf> {
             let rest = path.strip_prefix(old).ok()?;
@@ -249,7 +250,7 @@ impl Settler {
         self.undescribed.extend(moved);
     }
 
-    /// Makes `path` and its parents in the layer, as they are below.
+    /// Creates `path` and its parents in the layer, with the metadata that they have below.
     fn ensure_dir(&mut self, path: &Path) -> io::Result<()> {
         let mut walked = PathBuf::new();
         for name in path {
@@ -270,7 +271,7 @@ impl Settler {
         Ok(())
     }
 
-    /// Another name for a file that a lower layer has: it is copied into this one first.
+    /// Creates a hard link to a file of a lower layer, which is first copied into this one.
     fn link(&mut self, path: &Path, target: &Path) -> io::Result<()> {
         let (path, target) = (self.real(path)?, self.real(target)?);
         let own = self.layer.find(&target)?;
@@ -297,7 +298,7 @@ impl Settler {
         self.layer.link(&target, &parent, name)
     }
 
-    /// Writes the marks as overlayfs reads them.
+    /// Writes the whiteouts in the form that overlayfs expects.
     fn mark(&mut self) -> io::Result<()> {
         let (mut removed, emptied) = (self.removed.clone(), self.emptied.clone());
         if emptied.contains(Path::new("")) {
@@ -329,7 +330,7 @@ impl Settler {
         safefs::set_attribute(&fd, OPAQUE, b"y")
     }
 
-    /// Only where there is something to hide.
+    /// Writes a whiteout only if there is something to hide.
     fn whiteout(&mut self, path: &Path) -> io::Result<()> {
         let directory = path.parent().unwrap_or(Path::new(""));
         let is_hidden = directory.file_name().is_some() && self.is_within_marks(path);
@@ -342,8 +343,8 @@ impl Settler {
         Ok(mknodat(&parent, name, SFlag::S_IFCHR, Mode::empty(), makedev(0, 0))?)
     }
 
-    /// `true` if the layer has something other than a directory in the place of `directory` or of
-    /// one above it.
+    /// Returns `true` if the layer has a non-directory in place of `directory` or one of its
+    /// parents.
     fn is_replaced(&self, directory: &Path) -> io::Result<bool> {
         for path in directory.ancestors().filter(|path| path.file_name().is_some()) {
             if let Some((_, stat)) = self.layer.find(path)? {
@@ -353,7 +354,7 @@ impl Settler {
         Ok(false)
     }
 
-    /// Whoever changes what is in a directory changes its time, which is put back in the end.
+    /// Opens a directory and remembers its modification time, which is restored at the end.
     fn open_to_change(&mut self, directory: &Path) -> io::Result<OwnedFd> {
         let fd = self.layer.open_dir(directory)?;
         if !self.times.contains_key(directory) {
@@ -375,7 +376,7 @@ impl Settler {
     }
 }
 
-/// Where it leads if it is a link.
+/// Returns the entry's target if it is a symlink.
 fn target_of(found: Option<(OwnedFd, FileStat)>) -> io::Result<Option<PathBuf>> {
     match found {
         Some((fd, stat)) if kind(&stat) == SFlag::S_IFLNK => link_target(&fd).map(Some),
@@ -383,7 +384,7 @@ fn target_of(found: Option<(OwnedFd, FileStat)>) -> io::Result<Option<PathBuf>> 
     }
 }
 
-/// A file, link or node with all it has.
+/// Copies a file, symlink or device node with its metadata.
 fn copy(from: &OwnedFd, stat: &FileStat, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     let made = match kind(stat) {
         SFlag::S_IFREG => {

@@ -1,8 +1,7 @@
-//! Layers for a builder: stacks that are no image yet, and the making of one more layer.
+//! Gives the builder stacks of layers that are not images yet.
 //!
-//! Owns: which layers builds hold, and their scratch directories. Does not know: Dockerfiles.
-//! Invariant: a layer stays while a [`Snapshot`] names it. What a step wrote becomes a layer by
-//! one rename, under the name that a pull of it would have.
+//! A [`Snapshot`] pins its layers against garbage collection. The files that a build step wrote
+//! become a layer with a single rename, under the same name that a pull of that layer would use.
 
 use std::fs::File;
 use std::io;
@@ -25,22 +24,23 @@ use crate::store::layers::places;
 use crate::tree::{TreePart, write_seen};
 use crate::{StoredImage, room, save};
 
+/// A layer in a [`LayerStack`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Layer {
-    /// In the store.
+    /// The layer's name in the store.
     pub name: String,
     pub diff_id: String,
 }
 
-/// Layers, lowest first, which are not swept while a clone of this lives.
+/// A list of layers, lowest first. They are not deleted while any clone of it exists.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot(Arc<Vec<Layer>>);
 
-/// All snapshots that were given out.
+/// All layer stacks that have been handed out.
 #[derive(Debug, Default)]
 pub(crate) struct Pins(Mutex<Vec<Weak<Vec<Layer>>>>);
 
-/// A directory that is deleted with this, or at the next start.
+/// A temporary directory. It is deleted when this is dropped, or else at the next start.
 #[derive(Debug)]
 pub struct Scratch(PathBuf);
 
@@ -68,7 +68,7 @@ impl Pins {
         all.iter().filter_map(Weak::upgrade).flat_map(|layers| Snapshot(layers).names()).collect()
     }
 
-    /// The caller keeps sweeps away.
+    /// The caller must hold off garbage collection.
     fn add(&self, layers: Vec<Layer>) -> Result<Snapshot, RuntimeError> {
         if layers.len() > LAYERS_MAX {
             return Err(refused(
@@ -103,8 +103,8 @@ impl Drop for Scratch {
 }
 
 impl ImageStore {
-    /// Makes the upper directory below `dir` the next layer of `base`. Blocks; the caller keeps
-    /// sweeps away.
+    /// Turns the overlay's upper directory in `dir` into the next layer on top of `base`. Blocks.
+    /// The caller must hold off garbage collection.
     pub fn stack_upper(
         &self,
         dir: &Path,
@@ -128,8 +128,7 @@ impl ImageStore {
         self.inner.pins.add([base.layers(), &[Layer { name: kept.name, diff_id }]].concat())
     }
 
-    /// # Errors
-    /// One of the layers is gone.
+    /// Protects the layers from garbage collection, and fails if one is already gone.
     pub fn pin(&self, layers: Vec<Layer>) -> BoxFuture<'_, Result<Snapshot, RuntimeError>> {
         Box::pin(async move {
             let _kept = keep_layers(&self.inner).await;
@@ -154,7 +153,7 @@ impl ImageStore {
         self.inner.store.ingest_path().map(Scratch)
     }
 
-    /// Records a snapshot as an image with these whole names.
+    /// Records a layer stack as an image with these fully qualified names.
     pub fn record_image(
         &self,
         config_json: String,
@@ -174,7 +173,7 @@ impl ImageStore {
         })
     }
 
-    /// A snapshot as the archive of an image, without recording one.
+    /// Streams a layer stack as an image archive, without recording an image.
     pub fn save_snapshot(
         &self,
         config_json: String,
@@ -214,12 +213,12 @@ impl ImageStore {
         })
     }
 
-    /// Makes all layers outlive a power cut, also those of no image. Blocks.
+    /// Syncs all layers to disk, including those that belong to no image. Blocks.
     pub fn sync_layers(&self) -> Result<(), RuntimeError> {
         self.inner.store.sync_layers()
     }
 
-    /// Deletes the layers that nothing holds; during a pull that happens at its end. Blocks.
+    /// Deletes unused layers. During a pull, this is postponed until the pull ends. Blocks.
     pub fn sweep_layers(&self) {
         sweep_now(&self.inner);
     }
@@ -229,20 +228,20 @@ impl ImageStore {
         self.inner.store.size_of(std::slice::from_ref(&layer.name))
     }
 
-    /// Names of the layers that images have.
+    /// Returns the names of the layers that belong to an image.
     #[must_use]
     pub fn layers_of_images(&self) -> std::collections::BTreeSet<String> {
         self.inner.store.list().into_iter().flat_map(|image| image.layers).collect()
     }
 
-    /// Bytes that may still be written to the data directory.
+    /// Returns how many bytes may still be written to the data directory.
     #[must_use]
     pub fn free_bytes(&self) -> u64 {
         room::free_bytes(&self.inner.data_dir).unwrap_or_default()
     }
 }
 
-/// A directory as a tar archive.
+/// Streams a directory as a tar archive.
 pub fn pack_directory(dir: &Path) -> io::Result<BoxStream<io::Result<Bytes>>> {
     let part = TreePart::whole(Root::open(dir)?);
     Ok(pieces(Box::new(move |out| write_seen(part, out))))

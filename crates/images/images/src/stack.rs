@@ -1,8 +1,4 @@
-//! The layers of an image that is being pulled, put on top of each other as they arrive.
-//!
-//! Owns: their order.
-//! Does not know: registries.
-//! Invariant: a layer is settled after all below it, whichever came first.
+//! Applies the layers of a pull in order, although they finish downloading in any order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,12 +10,11 @@ use tokio::sync::OwnedMutexGuard;
 use crate::store::DiskStore;
 use crate::store::layers::{LayerPosition, Loose, StoredLayer};
 
-/// A layer that was downloaded, or need not be.
+/// A layer that has been downloaded, or that the store already had.
 #[derive(Debug)]
 pub(crate) enum FetchedLayer {
     Kept(StoredLayer),
-    /// It waits for those below it, and whoever else wants it waits for its turn. Nobody waits for
-    /// good: a turn is about a layer and all below it, so each waits for lower ones only.
+    /// The layer is waiting for those below it. Other pulls of it wait for its lock.
     Loose {
         place: LayerPosition,
         loose: Box<Loose>,
@@ -39,7 +34,8 @@ impl Stack {
         Self { store, waiting: BTreeMap::new(), names: Vec::new(), bytes: 0 }
     }
 
-    /// Takes the layer with the number `at`, counted from below, and settles what can be.
+    /// Adds the layer with index `at`, counted from the bottom, and applies all layers that are
+    /// ready.
     pub(crate) async fn add(&mut self, at: usize, layer: FetchedLayer) -> Result<(), RuntimeError> {
         self.waiting.insert(at, layer);
         while let Some(layer) = self.waiting.remove(&self.names.len()) {
@@ -60,7 +56,7 @@ impl Stack {
         Ok(())
     }
 
-    /// Names of all layers, lowest first, and how much they hold.
+    /// Returns the names of all layers, lowest first, and their total size.
     pub(crate) fn finish(self) -> (Vec<String>, u64) {
         (self.names, self.bytes)
     }

@@ -1,9 +1,7 @@
-//! Records and layers on disk.
+//! Keeps image records in `images.redb`, and layers in `layers/`.
 //!
-//! Owns: `images.redb`, `layers/`, `ingest/`, `trash/`.
-//! Does not know: registries and archives' formats.
-//! Invariant: see the parent module. Nothing is deleted in place: it is renamed into `trash/`
-//! first, so that a crash leaves no half directory under a layer's name.
+//! New data is written to `ingest/`. Nothing is deleted in place: a directory is first renamed into
+//! `trash/`, so a crash never leaves a partial layer under a valid name.
 
 pub(crate) mod archives;
 pub(crate) mod layers;
@@ -26,16 +24,16 @@ use types::ImageName;
 use crate::StoredImage;
 use crate::reference::{ReferenceMeaning, parse_wanted};
 
-/// All images and layers of one data directory.
+/// The image records and layer directories of one data directory.
 #[derive(Debug)]
 pub(crate) struct DiskStore {
     data_dir: PathBuf,
-    /// None after a failure: redb takes nothing more then until it is opened anew.
+    /// `None` after a failed write, because redb then accepts nothing until it is reopened.
     database: Mutex<Option<Database>>,
     known: Mutex<StoreIndex>,
-    /// One change of the records at a time, from reading them to writing them.
+    /// Serializes changes to the records, from reading them to writing them.
     changes: Mutex<()>,
-    /// One at a time may fetch a given layer; the others find it done.
+    /// Lets only one task fetch a given layer. The others then find it in the store.
     layer_turns: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
     next: AtomicU64,
 }
@@ -43,7 +41,7 @@ pub(crate) struct DiskStore {
 #[derive(Debug, Default)]
 struct StoreIndex {
     images: BTreeMap<String, StoredImage>,
-    /// Name to size, of layers whose directory is complete.
+    /// The size of each complete layer, by name.
     layers: BTreeMap<String, u64>,
 }
 
@@ -51,17 +49,17 @@ const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
 const IMAGES: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("images");
 const LAYERS: TableDefinition<'_, &str, u64> = TableDefinition::new("layers");
 
-/// Format of the tables; a higher one was written by a later release.
+/// The version of the tables. A higher one was written by a later release.
 const FORMAT: u64 = 1;
 
 impl DiskStore {
-    /// Opens or makes the store; what no record names is swept away.
+    /// Opens or creates the store, and discards everything that no record names.
     pub(crate) fn open(data_dir: &Path) -> Result<Self, RuntimeError> {
         Self::open_for(data_dir, Vec::new)
     }
 
-    /// The same. If the records are lost, the layers that `in_use` names are kept, so that existing
-    /// containers keep their files while the images are fetched again.
+    /// Like [`Self::open`]. If the records are lost, the layers that `in_use` returns are kept, so
+    /// that existing containers keep their files while the images are fetched again.
     pub(crate) fn open_for(
         data_dir: &Path,
         in_use: impl FnOnce() -> Vec<String>,
@@ -98,7 +96,7 @@ impl DiskStore {
         self.known().images.values().cloned().collect()
     }
 
-    /// By name, name@digest, id or the beginning of one.
+    /// Finds an image by name, `name@digest`, ID or ID prefix.
     pub(crate) fn find(&self, text: &str) -> Result<Option<StoredImage>, RuntimeError> {
         let known = self.known();
         Ok(match parse_wanted(text)? {
@@ -114,12 +112,12 @@ impl DiskStore {
         })
     }
 
-    /// Where the shim finds layers, by the short names of [`DiskStore::layer_links`].
+    /// Returns the directory that the paths of [`DiskStore::layer_links`] are relative to.
     pub(crate) fn layers_dir(&self) -> PathBuf {
         self.data_dir.join(LAYERS_DIR)
     }
 
-    /// Short relative names of layers, lowest first: the data of a mount has one page only.
+    /// Returns short relative paths of the layers, because mount options must fit in one page.
     pub(crate) fn layer_links(&self, layers: &[String]) -> Result<Vec<String>, RuntimeError> {
         let known = self.known();
         layers
@@ -131,8 +129,8 @@ impl DiskStore {
             .collect()
     }
 
-    /// Records an image whose layers are all there. Other images lose the tags and digests that it
-    /// takes.
+    /// Records an image whose layers are all stored. Its tags and digests are taken away from other
+    /// images.
     pub(crate) fn add_image(&self, image: StoredImage) -> Result<StoredImage, RuntimeError> {
         self.sync_files()?;
         let _change = self.change();
@@ -160,8 +158,8 @@ impl DiskStore {
         Ok(added)
     }
 
-    /// Removes a name, and the image with its last one. `in_use` names a container that uses an
-    /// image. Answers docker's lines.
+    /// Removes a name, and the image with its last name. `in_use` returns a container that uses an
+    /// image. Returns the lines that Docker prints.
     pub(crate) fn remove(
         &self,
         text: &str,
@@ -211,7 +209,7 @@ impl DiskStore {
         Ok(lines)
     }
 
-    /// Takes a whole tag from the image with this ID, and keeps the image.
+    /// Removes a fully qualified tag from the image with this ID, and keeps the image.
     pub(crate) fn untag(&self, id: &str, tag: &str) -> Result<(), RuntimeError> {
         let _change = self.change();
         let mut known = self.known();
@@ -222,8 +220,8 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Moves layers out of the way that neither an image nor `held` names. Meanwhile nobody may
-    /// collect layers that no record names yet. Returns whether something is in the trash now.
+    /// Moves the layers that neither an image nor `held` names to the trash, and returns whether
+    /// there were any. Nobody may add unrecorded layers meanwhile.
     pub(crate) fn sweep(&self, held: &BTreeSet<String>) -> Result<bool, RuntimeError> {
         let _change = self.change();
         let mut known = self.known();
@@ -246,7 +244,7 @@ impl DiskStore {
         Ok(true)
     }
 
-    /// Deletes what is in the trash; slow for large layers.
+    /// Deletes the contents of the trash, which is slow for large layers.
     pub(crate) fn empty_trash(&self) {
         let Ok(entries) = fs::read_dir(self.data_dir.join(TRASH_DIR)) else { return };
         for entry in entries.flatten() {
@@ -263,7 +261,7 @@ impl DiskStore {
         }
     }
 
-    /// A new directory that nobody else uses, swept away at the next start.
+    /// Creates a new temporary directory. The next start deletes it.
     pub(crate) fn ingest_path(&self) -> Result<PathBuf, RuntimeError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let path = self.data_dir.join(INGEST_DIR).join(format!("{}-{number}", clock::now_ms()));
@@ -362,7 +360,7 @@ impl StoreIndex {
         Ok(first.cloned())
     }
 
-    /// The image with the names that it has already.
+    /// Adds the names that the image already has in the index.
     fn merge(&self, mut image: StoredImage) -> StoredImage {
         if let Some(old) = self.images.get(&image.id) {
             image.references.extend(old.references.iter().cloned());
@@ -407,7 +405,7 @@ impl StoredImage {
     }
 }
 
-/// As docker prints names: without its own registry.
+/// Shortens a name as Docker prints it, without `docker.io/` and `library/`.
 pub(crate) fn familiar(name: &str) -> &str {
     let name = name.strip_prefix("docker.io/").unwrap_or(name);
     name.strip_prefix("library/").unwrap_or(name)
@@ -427,7 +425,7 @@ fn load(database: &Database) -> Result<StoreIndex, RuntimeError> {
 
 type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// `None` for a format of the future.
+/// Returns `None` if a later release wrote the database.
 fn read(database: &Database) -> Result<Option<StoreIndex>, AnyError> {
     let transaction = database.begin_write()?;
     {

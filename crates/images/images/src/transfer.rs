@@ -26,13 +26,13 @@ use crate::chunks::pieces;
 use crate::gc::{keep_layers, sweep_later};
 use crate::store::layers::{LayerPosition, StoredLayer, SweepGuard, places};
 
-/// Everything of an image but the files.
+/// Describes an image to another node, without its files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageOffer {
     pub id: String,
-    /// Whole names with a tag.
+    /// Its fully qualified names with a tag.
     pub references: Vec<String>,
-    /// Whole names with a digest.
+    /// Its fully qualified names with a digest.
     pub digests: Vec<String>,
     pub config_json: String,
     /// Lowest first.
@@ -55,7 +55,8 @@ type FetchLayer<'a> =
     Box<dyn FnMut(usize) -> BoxFuture<'a, io::Result<BoxStream<io::Result<Bytes>>>> + Send + 'a>;
 
 impl ImageOffer {
-    /// `true` if `pinned`, a name with a digest, is shown to mean this image.
+    /// Returns `true` if the offer proves that `pinned`, a name with a digest, refers to this
+    /// image.
     #[must_use]
     pub fn proves(&self, pinned: &str) -> bool {
         pinned.split_once('@').is_some_and(|(_, digest)| {
@@ -88,7 +89,8 @@ impl ImageOffer {
 }
 
 impl ImageStore {
-    /// Describes an image for another node. Each layer is read for it once in its life.
+    /// Describes an image for another node. This reads each layer the first time that it is
+    /// offered.
     pub fn offer_image<'a>(
         &'a self,
         reference: &'a str,
@@ -139,7 +141,7 @@ impl ImageStore {
         })
     }
 
-    /// The compressed archive of an image's layer, counted from below.
+    /// Streams the compressed archive of an image's layer. `index` counts from the bottom.
     pub fn send_layer<'a>(
         &'a self,
         image: &'a str,
@@ -166,15 +168,15 @@ impl ImageStore {
         })
     }
 
-    /// Numbers of the layers that [`Self::take_image`] would fetch now.
+    /// Returns the indexes of the layers that [`Self::take_image`] would fetch now.
     pub fn missing_layers(&self, offer: &ImageOffer) -> Result<Vec<usize>, RuntimeError> {
         let places = places(&offer.config()?.rootfs.diff_ids);
         let is_missing = |at: &usize| self.inner.store.find_layer(&places[*at]).is_none();
         Ok((0..places.len()).filter(is_missing).collect())
     }
 
-    /// Records the image under the offer's names. `fetch` gives what [`Self::send_layer`] gave on
-    /// the other node; it is called for missing layers only, lowest first.
+    /// Records the image under the offer's names. `fetch` returns what [`Self::send_layer`]
+    /// produced on the other node. It is called only for missing layers, lowest first.
     pub fn take_image<'a, F>(
         &'a self,
         offer: ImageOffer,
@@ -281,9 +283,9 @@ impl ImageStore {
         })
     }
 
-    /// `true` if `pinned`, a name with a registry's digest, really means the image `id`. Earlier
-    /// releases took another node's word for that and kept no manifest, so the registry is asked
-    /// once.
+    /// Returns `true` if `pinned`, a name with a registry's digest, really refers to the image
+    /// `id`. Earlier releases trusted another node about that and kept no manifest, so the registry
+    /// is queried once.
     pub fn confirm_digest<'a>(
         &'a self,
         pinned: &'a str,
@@ -302,7 +304,8 @@ impl ImageStore {
         })
     }
 
-    /// Takes a whole tag from the image with this ID. The image stays, even without any name.
+    /// Removes a fully qualified tag from the image with this ID. The image stays, even if it has
+    /// no name left.
     pub fn untag_image<'a>(
         &'a self,
         id: &'a str,
@@ -316,7 +319,7 @@ impl ImageStore {
         })
     }
 
-    /// Lets `pinned`, a name with a digest, mean this image.
+    /// Adds `pinned`, a name with a digest, to an image.
     pub fn add_image_digest<'a>(
         &'a self,
         image: &'a str,
@@ -338,5 +341,5 @@ impl ImageStore {
 
 const TAKE: &str = "take the image from another node";
 
-/// Between the connection and the unpacking.
+/// How many received chunks may wait to be unpacked.
 const PIECES_MAX: usize = 4;

@@ -1,8 +1,7 @@
-//! Directories as archives.
+//! Writes a directory tree as a tar archive: a stored layer, a container's writable layer, or the
+//! files that a container sees.
 //!
-//! Owns: the entries of a tree, of a layer or as a container sees it.
-//! Does not know: what the archive is for, or who reads it.
-//! Invariant: nothing outside the root is read, whatever links are put into it meanwhile.
+//! Nothing outside the root is read, even if symlinks are added to the tree meanwhile.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -26,26 +25,24 @@ pub(crate) fn write_layer(files: &Path, out: &mut dyn Write) -> io::Result<()> {
     write(&TreePart::whole(Root::open(files)?), Source::Stored, out)
 }
 
-/// Writes a container's own layer, which may change meanwhile.
+/// Writes a container's writable layer, which may change meanwhile.
 pub(crate) fn write_own_layer(root: Root, out: &mut dyn Write) -> io::Result<()> {
     write(&TreePart::whole(root), Source::Own, out)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Source {
-    /// A layer of an image.
     Stored,
-    /// The layer of a container.
     Own,
-    /// The tree that a container sees.
+    /// The merged tree that a container sees.
     Seen,
 }
 
-/// A part of what a container sees.
+/// A file or directory in the tree that a container sees.
 #[derive(Debug)]
 pub struct TreePart {
     pub root: Root,
-    /// Below the root, `.` for itself.
+    /// Its path below the root, or `.` for the root itself.
     pub from: PathBuf,
     /// The name that it has in the archive. `.` stays with each name below it, as docker's clients
     /// put theirs in its place.
@@ -53,7 +50,7 @@ pub struct TreePart {
 }
 
 impl TreePart {
-    /// Everything below a root, by its own names.
+    /// Selects everything below `root`.
     pub fn whole(root: Root) -> Self {
         Self { root, from: PathBuf::from("."), top: PathBuf::new() }
     }
@@ -106,7 +103,7 @@ impl TreePart {
     }
 }
 
-/// Writes what a container sees, which may change meanwhile.
+/// Writes part of the tree that a container sees, which may change meanwhile.
 pub fn write_seen(seen: TreePart, out: &mut dyn Write) -> io::Result<()> {
     write(&seen, Source::Seen, out)
 }
@@ -120,10 +117,10 @@ fn write(seen: &TreePart, source: Source, out: &mut dyn Write) -> io::Result<()>
 
 struct Tree<'a, 'b> {
     seen: &'a TreePart,
-    /// Signs of overlayfs are marks for lower layers; else they are not seen.
+    /// Whiteouts and opaque directories are written to the archive instead of being ignored.
     is_layer: bool,
     archive: Builder<&'b mut dyn Write>,
-    /// First names of files that have several.
+    /// The first name of each file that has several.
     linked: BTreeMap<(u64, u64), PathBuf>,
 }
 
@@ -188,7 +185,8 @@ impl Tree<'_, '_> {
         Ok(self.is_layer || !is_of_kernel(fd)?)
     }
 
-    /// A device or a pipe; a socket is nothing without its program.
+    /// Adds a device or a FIFO. Sockets are skipped, because they are useless without their
+    /// process.
     fn special(
         &mut self,
         path: &Path,
@@ -209,7 +207,7 @@ impl Tree<'_, '_> {
         self.put(&mut header, path, io::empty())
     }
 
-    /// The name of a path in the archive.
+    /// Returns the name that a path has in the archive.
     fn named(&self, path: &Path) -> PathBuf {
         let TreePart { from, top, .. } = self.seen;
         match path.strip_prefix(from) {
@@ -237,8 +235,8 @@ impl Tree<'_, '_> {
         }
     }
 
-    /// Writes the entry's names into its header, and records before it. The library would leave out
-    /// the dot that a name begins with.
+    /// Puts the entry's names into its header, and writes pax records before it. The `tar` crate
+    /// would drop a leading dot.
     fn name(
         &mut self,
         mut records: Vec<(String, Vec<u8>)>,
@@ -267,7 +265,7 @@ impl Tree<'_, '_> {
         self.archive.append_pax_extensions(records)
     }
 
-    /// The sign that lower layers have something here that is not to be seen.
+    /// Adds a whiteout, which hides a name in lower layers.
     fn mark(&mut self, folder: Option<&Path>, name: &[u8]) -> io::Result<()> {
         let name = [b".wh.", name].concat();
         let path = folder.unwrap_or(Path::new("")).join(std::ffi::OsStr::from_bytes(&name));
@@ -277,7 +275,7 @@ impl Tree<'_, '_> {
         self.archive.append_data(&mut header, path, io::empty())
     }
 
-    /// Names the entry, and says what has no place in a header.
+    /// Names the entry, and writes pax records for whatever does not fit into the header.
     fn describe(
         &mut self,
         attributes: &Attributes,
@@ -310,7 +308,7 @@ fn header(attributes: &Attributes) -> Header {
     header
 }
 
-/// `-1.25` for the time a second and a quarter before 1970.
+/// Formats a time for pax. For example, `-1.25` is 1.25 seconds before the epoch.
 fn moment(seconds: i64, nanos: i64) -> String {
     let total = i128::from(seconds) * 1_000_000_000 + i128::from(nanos);
     let (sign, total) = (if total < 0 { "-" } else { "" }, total.unsigned_abs());
@@ -323,7 +321,7 @@ fn is_of_kernel(dir: &OwnedFd) -> io::Result<bool> {
 
 const CHECK_LIMIT: Duration = Duration::from_secs(3);
 
-/// File systems whose files are no data: proc, sysfs, both versions of cgroups, devpts, mqueue.
+/// The file systems that hold no real data: proc, sysfs, cgroup v1 and v2, devpts and mqueue.
 const OF_KERNEL: [i64; 6] = [0x9fa0, 0x6265_6572, 0x27_e0eb, 0x6367_7270, 0x1cd1, 0x1980_0202];
 
 #[cfg(test)]

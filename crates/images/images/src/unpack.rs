@@ -1,10 +1,10 @@
-//! Turns a layer's archive into a directory, the layer alone.
+//! Unpacks a layer's archive into a directory, without looking at the layers below it.
 //!
-//! Owns: safe paths, links, owners, times and attributes, and the list of what the layer needs to
-//! know of those below it: see `settle`.
-//! Does not know: where archives come from, which layers an image has.
-//! Invariant: the archive is untrusted until its digest is known, so nothing is ever created,
-//! opened or linked outside `dest`, and `dest` is thrown away unless the digests agree.
+//! It restores links, owners, times and extended attributes. Whatever depends on lower layers is
+//! collected, and applied in a second step once those layers are stored.
+//!
+//! The archive is untrusted until its digest is known. Nothing is therefore ever created, opened or
+//! linked outside `dest`, and `dest` is discarded unless the digest matches.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,21 +34,22 @@ use crate::tar::{Entry, Kind, Source, Tape};
 /// Result of unpacking a layer.
 #[derive(Debug)]
 pub(crate) struct UnpackedLayer {
-    /// `sha256:…` of the uncompressed archive.
+    /// The digest of the uncompressed archive.
     pub(crate) diff_id: String,
-    /// Sum of what its files hold.
+    /// The total size of its files.
     pub(crate) bytes: u64,
     pub(crate) needs: Needs,
 }
 
-/// Dependencies of a layer on those below it. A layer without any is right on top of all others.
+/// What a layer needs from the layers below it. A layer that needs nothing is valid on top of any
+/// other.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Needs {
     /// Directories that hold something of the layer, but that it does not describe.
     pub(crate) parents: BTreeSet<PathBuf>,
-    /// Paths of lower layers that this layer removes.
+    /// The paths that this layer removes from lower layers.
     pub(crate) removed: BTreeSet<PathBuf>,
-    /// Directories whose earlier content it removes.
+    /// The directories whose contents in lower layers it hides.
     pub(crate) emptied: BTreeSet<PathBuf>,
     /// Names for files that it does not hold, with their turn and the file's name.
     pub(crate) links: BTreeMap<PathBuf, (u64, PathBuf)>,
@@ -69,7 +70,7 @@ pub(crate) fn unpack_layer(archive: impl Read, dest: &Path) -> io::Result<Unpack
     unpack(archive, dest, &mut io::sink())
 }
 
-/// As [`unpack_layer`], and leaves the archive's outline beside `dest`.
+/// Like [`unpack_layer`], but also writes the archive's outline next to `dest`.
 pub(crate) fn unpack_outlined(archive: impl Read, dest: &Path) -> io::Result<UnpackedLayer> {
     unpack(archive, dest, &mut File::create(dest.with_file_name(OUTLINE))?)
 }
@@ -111,7 +112,7 @@ fn unpack(archive: impl Read, dest: &Path, outline: &mut dyn Write) -> io::Resul
     Ok(UnpackedLayer { diff_id, bytes: unpacker.bytes, needs: unpacker.needs })
 }
 
-/// Which entry it was.
+/// An error, with the path of the entry that caused it.
 #[derive(Debug, thiserror::Error)]
 #[error("entry {path}")]
 struct EntryError {
@@ -120,17 +121,17 @@ struct EntryError {
     error: io::Error,
 }
 
-/// The directory of a layer, by paths without links.
+/// A layer's directory. Its methods take paths without symlinks.
 pub(crate) struct Layer(pub(crate) Root);
 
 impl Layer {
-    /// The directory itself, not one that a link leads to.
+    /// Opens a directory without following a symlink.
     pub(crate) fn open_dir(&self, path: &Path) -> io::Result<OwnedFd> {
         self.0.open_plain(path, OFlag::O_RDONLY | OFlag::O_DIRECTORY)
     }
 
-    /// Finds the entry at `path`; `None` when it is missing, or when something above it is no
-    /// directory.
+    /// Finds the entry at `path`. Returns `None` if it is missing, or if one of its parents is not
+    /// a directory.
     pub(crate) fn find(&self, path: &Path) -> io::Result<Option<(OwnedFd, libc::stat)>> {
         match self.0.open_plain(path, OFlag::O_PATH | OFlag::O_NOFOLLOW) {
             Ok(fd) => {
@@ -151,7 +152,7 @@ impl Layer {
         }
     }
 
-    /// Another name for what stands at `target`.
+    /// Creates a hard link to `target`.
     pub(crate) fn link(&self, target: &Path, parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
         let target_name = target.file_name().ok_or_else(|| bad("a link to the root"))?;
         let from = self.open_dir(target.parent().unwrap_or(Path::new("")))?;
@@ -164,7 +165,7 @@ struct Unpacker {
     /// The directory of the last entry, as written and without links: most entries follow one of
     /// the same directory.
     parent: Option<(PathBuf, PathBuf, OwnedFd)>,
-    /// Set last, because making files inside changes them.
+    /// These are set last, because creating files in a directory changes its time.
     dir_times: BTreeMap<PathBuf, TimeSpec>,
     needs: Needs,
     bytes: u64,
@@ -227,7 +228,7 @@ impl Unpacker {
         Ok(())
     }
 
-    /// Follows links of the layer itself, and makes what is missing.
+    /// Follows the layer's own symlinks, and creates missing directories.
     fn open_parent(&mut self, written: &Path) -> io::Result<(PathBuf, PathBuf, OwnedFd)> {
         if let Some(last) = self.parent.take().filter(|(last, ..)| last == written) {
             return Ok(last);
@@ -281,7 +282,7 @@ impl Unpacker {
         attributes(entry).write(&create(entry, parent, name, tape)?)
     }
 
-    /// The target itself, never what it points to.
+    /// Creates a hard link to the target itself, even if that is a symlink.
     fn link(
         &mut self,
         entry: &Entry,
@@ -324,7 +325,7 @@ impl Unpacker {
     }
 }
 
-/// Relative, without `.`. Refuses `..`, and paths that are too long.
+/// Makes a path relative and removes `.` components. Rejects `..` and paths that are too long.
 pub(crate) fn clean_path(path: &Path) -> io::Result<PathBuf> {
     let mut clean = PathBuf::new();
     for component in path.components() {
@@ -383,11 +384,11 @@ pub(crate) fn bad(problem: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, problem.into())
 }
 
-/// Ten times the largest layers seen; a bound on what one archive can make us do.
+/// Ten times the largest layers seen. It bounds the work that one archive can cause.
 const ENTRIES_MAX: u64 = 4_000_000;
 const BYTES_MAX: u64 = 256 * 1024 * 1024 * 1024;
 
-/// Each is kept in memory until the layer is settled.
+/// Each dependency stays in memory until the layer is applied.
 const NEEDS_MAX: usize = 1_000_000;
 
 /// For paths that are kept in memory: enough for two million directories with typical names.

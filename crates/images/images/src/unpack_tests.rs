@@ -1,4 +1,4 @@
-//! Layers, honest and hostile.
+//! Tests unpacking with ordinary and with malicious layers.
 
 use std::io::Write;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
@@ -54,7 +54,7 @@ fn header(kind: EntryType, mode: u32, size: u64) -> Header {
     header
 }
 
-/// The library refuses `..`; attackers do not use the library.
+/// Sets a path that the `tar` crate would reject, such as one with `..`.
 fn set_raw_path(header: &mut Header, path: &str) {
     header.as_ustar_mut().unwrap().name[..path.len()].copy_from_slice(path.as_bytes());
 }
@@ -130,7 +130,7 @@ fn attributes_arrive_but_for_overlays_own() {
     assert_eq!(xattr::get(&path, "trusted.overlay.redirect").unwrap(), None);
 }
 
-/// Compressed by a program of the package of its name.
+/// Compresses `plain` with the program `name`.
 fn by_program(name: &str, plain: &[u8]) -> Vec<u8> {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("plain");

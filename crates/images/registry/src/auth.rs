@@ -1,10 +1,11 @@
-//! From a user's credentials to what the registry's client shows.
+//! Logs in to a registry: exchanges a user's credentials for the `Authorization` header that it
+//! expects.
 //!
-//! Owns: the way to a registry's token server (docker's protocol, and OAuth 2 for identity tokens),
-//! and which of its refusals are for good.
-//! Does not know: where credentials come from, when another try is due.
-//! Invariant: no credential goes over a line that is not encrypted, unless the registry itself is
-//! one that may be spoken to that way; none is followed to another server, none is in a message.
+//! This implements Docker's token protocol, and OAuth 2 for identity tokens. Failures are
+//! classified as temporary or final, and the caller decides when to retry.
+//!
+//! Credentials travel unencrypted only if the registry itself may be reached that way. They never
+//! follow a redirect to another server, and never appear in an error message.
 
 use std::time::Duration;
 
@@ -18,11 +19,11 @@ use crate::redirect::{self, Follow, SendError};
 use crate::retry::{AskError, retry_after};
 use crate::transport::{Line, Way, is_wrong_way, read};
 
-/// The registry as it is spoken to.
+/// The registry to log in to, and the scopes to request.
 #[derive(Clone, Copy)]
 pub(crate) struct Registry<'a> {
     pub(crate) line: &'a Line,
-    /// Rights that are wanted, with spaces between them; none to log in only.
+    /// The requested scopes, separated by spaces. Empty if the login is only being checked.
     pub(crate) scopes: &'a str,
 }
 
@@ -50,17 +51,17 @@ impl ClientAuth {
     }
 }
 
-/// Credentials that the client is to show for pulling, and their lifetime.
+/// The credentials to send with requests, and their lifetime.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Login {
     pub(crate) auth: ClientAuth,
-    /// How long it holds; `None` for what does not end.
+    /// `None` if the credentials do not expire.
     pub(crate) lasts: Option<Duration>,
 }
 
 #[derive(Debug)]
 pub(crate) enum LoginError {
-    /// Worth another try, after so long if the server said it.
+    /// Worth retrying, after the delay that the server asked for, if any.
     Later {
         error: RuntimeError,
         after: Option<Duration>,
@@ -70,7 +71,7 @@ pub(crate) enum LoginError {
     Final(RuntimeError),
 }
 
-/// Authentication that a server demands.
+/// The authentication that a server requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AuthDemand {
     Nothing,
@@ -79,8 +80,8 @@ pub(crate) enum AuthDemand {
 }
 
 impl AuthDemand {
-    /// Of all that a server takes, in one header or in several, a token as docker prefers it
-    /// (`distribution/registry/client/auth`, whose handler of tokens comes first).
+    /// Picks one of the schemes that a server offers, in one header or several. Like Docker, it
+    /// prefers a token (`distribution/registry/client/auth`).
     pub(crate) fn of(headers: &HeaderMap) -> Self {
         let all = headers.get_all(WWW_AUTHENTICATE);
         let mut asked = Self::Nothing;
@@ -103,7 +104,8 @@ impl AuthDemand {
     }
 }
 
-/// The first way to a registry that leads to one, and what it wants to be shown.
+/// Connects with the first transport that works, and returns the authentication that the registry
+/// requires.
 pub(crate) async fn open(host: &str, ways: &[Way]) -> Result<(Line, AuthDemand), LoginError> {
     let late = |_| LoginError::Later {
         error: refused("log in to the registry", format!("{host} does not answer in time")),
@@ -145,7 +147,7 @@ fn asked(registry: &Registry<'_>, answer: &Response) -> Result<AuthDemand, Login
     Ok(asked)
 }
 
-/// Gets what the registry wants to be shown, from its token server if it has one.
+/// Gets the credentials that the registry requires, from its token server if it has one.
 pub(crate) async fn log_in(
     registry: &Registry<'_>,
     asked: AuthDemand,
@@ -160,7 +162,7 @@ pub(crate) async fn log_in(
     }
 }
 
-/// Checks that the registry accepts the credentials, which not every way to log in tells.
+/// Checks that the registry accepts the credentials. Logging in alone does not always show that.
 pub(crate) async fn check(
     host: &str,
     ways: &[Way],
@@ -298,7 +300,7 @@ fn broken(registry: &Registry<'_>, error: &SendError) -> LoginError {
     if is_final { LoginError::Final(error) } else { LoginError::Later { error, after: None } }
 }
 
-/// An overloaded server is asked again, after the time that it names.
+/// Treats an overloaded server as a temporary failure, with the delay that it asks for.
 fn check_status(registry: &Registry<'_>, answer: &Response, what: &str) -> Result<(), LoginError> {
     let status = answer.status();
     if status.is_success() {
@@ -345,7 +347,8 @@ pub(crate) struct Challenge {
 }
 
 impl Challenge {
-    /// Finds it among the schemes of a header, which commas divide as they do their parameters.
+    /// Finds the bearer challenge in a header. Commas separate both the schemes and their
+    /// parameters.
     fn parse(header: &str) -> Option<Self> {
         let (mut found, mut is_bearer) = (Self::default(), false);
         let mut rest = header.trim();
@@ -394,14 +397,14 @@ fn encode(text: &str) -> String {
     encoded
 }
 
-/// For both questions together.
+/// Covers both requests of a login.
 const LOGIN_LIMIT: Duration = Duration::from_secs(30);
 
 /// The token specification's default and minimum. With less, every request would log in again.
 const TOKEN_SECONDS_MIN: f64 = 60.0;
 const TOKEN_SECONDS_MAX: f64 = 86_400.0;
 
-/// Tokens have a few kilobytes.
+/// A token is a few kilobytes long.
 const ANSWER_BYTES_MAX: usize = 256 * 1024;
 
 #[cfg(test)]
@@ -435,8 +438,8 @@ pub(crate) mod tests {
         assert_eq!(form(&[("a", "b c"), ("d", "é/~")]), "a=b%20c&d=%C3%A9%2F~");
     }
 
-    /// Answers requests one after the other, each with the next of `answers`, in which `ADDRESS`
-    /// stands for its own; gives back what it was asked.
+    /// Serves the given responses in order, with `ADDRESS` replaced by the server's address.
+    /// Returns the requests that it received.
     pub(crate) fn serve(answers: Vec<String>) -> (String, std::thread::JoinHandle<Vec<String>>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();

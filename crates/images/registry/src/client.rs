@@ -1,9 +1,7 @@
-//! One repository of one registry, as it is asked.
+//! Fetches manifests and blobs from one repository of a registry.
 //!
-//! Owns: requests with a login that holds, downloads that go on where they broke off, retries and
-//! their bounds.
-//! Does not know: what is done with the answers.
-//! Invariant: each request is refused for good after a few logins, and ends.
+//! A [`Session`] keeps its login valid, retries temporary failures and resumes interrupted
+//! downloads. Logins and retries are bounded, so every request eventually succeeds or fails.
 
 mod auth;
 #[cfg(test)]
@@ -36,22 +34,23 @@ use crate::retry::{AskError, pause};
 use crate::transport::{STALL_LIMIT, Way, read, ways};
 use crate::{DOCUMENT_BYTES_MAX, is_digest};
 
+/// A client for one repository.
 pub struct Session {
-    /// `index.docker.io`, `host:port`.
+    /// For example `index.docker.io` or `host:port`.
     host: String,
     repository: String,
-    /// Rights that a token is asked for, with spaces between them.
+    /// The scopes to request with a token, separated by spaces.
     scopes: String,
     /// Scopes for repositories that a push may mount blobs from. The push works without them.
     source_scopes: String,
-    /// Purpose of all requests, for messages.
+    /// The operation that error messages name.
     step: &'static str,
     /// A tag or a digest.
     pub(crate) reference: String,
     credentials: Option<RegistryAuth>,
     reach: Reach,
     pub(crate) retries: u32,
-    /// As the user wrote it, for messages.
+    /// The image's name as the user wrote it, for error messages.
     pub(crate) text: String,
     /// One logs in, the others wait for it.
     pass: tokio::sync::Mutex<Option<Arc<Pass>>>,
@@ -60,13 +59,13 @@ pub struct Session {
     served: AtomicU64,
 }
 
-/// Source that decides how the registry is reached: its name, or the scheme of an address.
+/// Decides which transports may be used for the registry.
 enum Reach {
-    /// The registry's name, and those that are insecure.
+    /// A registry given by name. The list holds the insecure registries.
     Named(Vec<String>),
-    /// An address with `https://`, and those that are insecure.
+    /// A mirror with `https://`. The list holds the insecure registries.
     Tls(Vec<String>),
-    /// An address with `http://`.
+    /// A mirror with `http://`.
     Plain,
 }
 
@@ -99,8 +98,8 @@ impl Session {
         }
     }
 
-    /// The same repository on a mirror, `https://host[:port]`, which is given no login and one
-    /// chance.
+    /// Creates a session for the same repository on a mirror, `https://host[:port]`. A mirror gets
+    /// no credentials and no retries.
     pub(crate) fn mirrored(
         name: &ImageName,
         text: &str,
@@ -115,7 +114,7 @@ impl Session {
         Self { host, reach, retries: 0, ..Self::new(name, text, None, &[]) }
     }
 
-    /// Returns the digest that names the content; `None` when it is not named by its digest.
+    /// Returns the reference if it is a digest.
     pub(crate) fn digest(&self) -> Option<&str> {
         Some(self.reference.as_str()).filter(|reference| is_digest(reference))
     }
@@ -153,7 +152,7 @@ impl Session {
         }
     }
 
-    /// Requests a path below the repository and returns the registry's answer.
+    /// Sends a GET for a path below the repository.
     async fn get(
         &self,
         path: &str,
@@ -169,8 +168,8 @@ impl Session {
         Ok(pass.line.url(&format!("/v2/{}/{path}", self.repository)))
     }
 
-    /// The manifest for this machine, the digest of the one that was asked for, and the documents
-    /// that lead from that digest to the manifest.
+    /// Returns the manifest for this machine, the digest of the requested document, and the
+    /// documents that lead from that digest to the manifest.
     pub fn manifest(
         &self,
     ) -> BoxFuture<'_, Result<(Manifest, String, ManifestChain), RuntimeError>> {
@@ -205,7 +204,7 @@ impl Session {
         })
     }
 
-    /// The manifest under a tag or a digest, and its own digest.
+    /// Fetches the manifest with this tag or digest, and returns it with its digest.
     pub(crate) async fn manifest_bytes(
         &self,
         reference: &str,
@@ -246,7 +245,7 @@ impl Session {
             .map_err(|error| refused("pull the image", format!("its manifest: {error}")))
     }
 
-    /// A small blob, checked.
+    /// Downloads a small blob into memory and verifies its digest.
     pub fn document<'a>(
         &'a self,
         descriptor: &'a Descriptor,
@@ -277,7 +276,7 @@ impl Session {
         })
     }
 
-    /// Sends a blob in pieces; after an interruption it goes on where it was.
+    /// Sends a blob to `sender` in chunks, and resumes after an interruption.
     pub fn download<'a>(
         &'a self,
         descriptor: &'a Descriptor,
@@ -361,7 +360,7 @@ impl Session {
         }
     }
 
-    /// A registry's fault, with the image that it kept back.
+    /// Adds the image's name to an error.
     fn named(&self, error: &RuntimeError) -> RuntimeError {
         refused(self.step, format!("{}: {}", self.text, base::chain(error)))
     }
@@ -378,13 +377,13 @@ impl Session {
     }
 }
 
-/// How a download can end early.
+/// Why a download stopped early.
 pub enum Download {
-    /// The connection or the registry; worth another try.
+    /// The connection or the registry failed, and a retry may help.
     Broken(AskError),
-    /// No more tries.
+    /// The retries are used up.
     Failed(RuntimeError),
-    /// Whoever takes the bytes has stopped.
+    /// The receiver of the chunks was dropped.
     ReceiverGone,
 }
 
@@ -410,13 +409,13 @@ const MANIFEST_TYPES: &str = "application/vnd.oci.image.manifest.v1+json, \
     application/vnd.docker.distribution.manifest.v2+json, \
     application/vnd.docker.distribution.manifest.list.v2+json";
 
-/// Pieces between download and unpacking, each of up to some hundred kilobytes.
+/// How many chunks, of up to a few hundred kilobytes each, may wait to be unpacked.
 pub const CHUNKS_MAX: usize = 4;
 
-/// Indexes inside indexes.
+/// How deeply indexes may be nested.
 const NESTING_MAX: u32 = 3;
 
-/// Tries without any progress.
+/// How many attempts in a row may fail without making progress.
 const RETRIES_MAX: u32 = 5;
 
 const REQUEST_LIMIT: Duration = Duration::from_secs(60);

@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use crate::is_digest;
 
-/// Fields of an image's configuration that the runtime needs.
+/// The fields of an image's configuration that Shoal uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 pub struct ImageConfig {
     #[serde(default)]
@@ -24,7 +24,7 @@ pub struct ImageConfig {
     pub rootfs: RootFs,
 }
 
-/// Defaults for containers of this image.
+/// The defaults for containers that are created from the image.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ExecutionConfig {
@@ -35,9 +35,9 @@ pub struct ExecutionConfig {
     pub working_dir: Option<String>,
     pub stop_signal: Option<String>,
     pub healthcheck: Option<types::Healthcheck>,
-    /// Shell that runs commands given as one text, with its arguments: `/bin/bash -c`, for example.
+    /// The shell and its arguments for commands in shell form, such as `/bin/bash -c`.
     pub shell: Option<Vec<String>>,
-    /// Directories for data; the values are empty.
+    /// The paths of the image's `VOLUME` instructions. The values are empty.
     pub volumes: Option<BTreeMap<PathBuf, serde_json::Value>>,
 }
 
@@ -48,7 +48,7 @@ pub struct RootFs {
 }
 
 impl ImageConfig {
-    /// Reads and checks a configuration; layers must be well-formed digests.
+    /// Parses a configuration, and checks the number of layers and their digests.
     pub fn parse(json: &[u8]) -> Result<Self, RuntimeError> {
         let config: Self = serde_json::from_slice(json)
             .map_err(|error| invalid("image configuration", error.to_string()))?;
@@ -61,11 +61,11 @@ impl ImageConfig {
         Ok(config)
     }
 
-    /// Creation time in milliseconds, when it is given and readable.
+    /// Returns the creation time in milliseconds, if it is present and valid.
     pub fn created_ms(&self) -> Option<u64> {
         base::time::parse_rfc3339_ns(self.created.as_deref()?).map(|ns| ns / 1_000_000)
     }
 }
 
-/// More lower directories than this overlayfs does not take; docker's limit.
+/// Docker's limit on the layers of an image, which overlayfs can still mount.
 pub const LAYERS_MAX: usize = 127;

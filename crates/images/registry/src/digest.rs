@@ -2,12 +2,12 @@
 
 use ring::digest::SHA256;
 
-/// `sha256:` and the digest of `bytes` in hexadecimal.
+/// Returns the digest of `bytes` as `sha256:…`.
 pub fn digest_of(bytes: &[u8]) -> String {
     digest_text(ring::digest::digest(&SHA256, bytes).as_ref())
 }
 
-/// `sha256:` and 64 hexadecimal digits.
+/// Returns `true` for `sha256:` followed by 64 hexadecimal digits.
 pub fn is_digest(text: &str) -> bool {
     text.strip_prefix("sha256:").is_some_and(|hex| {
         hex.len() == 64 && hex.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))

@@ -1,7 +1,6 @@
-//! A file from a web server, for an import or a build.
+//! Downloads a file from a web server, for `image import` or a Dockerfile's `ADD`.
 //!
-//! Owns: the request. Does not know: what the file holds.
-//! Invariant: TLS is always checked, also behind a redirection from plain HTTP.
+//! TLS certificates are always verified, even after a redirect from plain HTTP.
 
 use std::io;
 use std::time::SystemTime;
@@ -19,20 +18,21 @@ use crate::transport::{Line, Way};
 
 type Body = BoxStream<io::Result<Bytes>>;
 
-/// A client for a server, with this node's authorities and proxies. It follows no redirection, and
-/// each request needs a limit of time.
+/// Returns an HTTP client for `server` that uses this node's CA certificates and proxies. It does
+/// not follow redirects, and the caller must set a timeout on each request.
 pub fn http_client(server: &Url) -> Result<reqwest::Client, RuntimeError> {
     let way = if server.scheme() == "http" { Way::Plain } else { Way::Checked };
     Ok(Line::new(server.authority(), way)?.patient)
 }
 
 impl RegistryClient {
-    /// The body of the answer to a GET of `url`; without a scheme that is HTTP.
+    /// Streams the file at `url`. A URL without a scheme uses HTTP.
     pub fn download<'a>(&'a self, url: &'a str) -> BoxFuture<'a, Result<Body, RuntimeError>> {
         Box::pin(async move { Ok(self.download_with(url, None).await?.0) })
     }
 
-    /// The same with an `Authorization` header, and with the time of the file's last change.
+    /// Like [`Self::download`], but sends an `Authorization` header and also returns the file's
+    /// modification time.
     pub fn download_with<'a>(
         &'a self,
         url: &'a str,

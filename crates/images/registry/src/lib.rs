@@ -56,11 +56,11 @@ impl RegistryClient {
     }
 }
 
-/// Understands a name, with its defaults filled in.
+/// Parses an image name and fills in its defaults.
 pub fn parse_name(text: &str) -> Result<ImageName, RuntimeError> {
     ImageName::parse(text)
         .map_err(|fault| invalid("image", format!("{}; {}", fault.message, fault.hint)))
 }
 
-/// Longest configuration or manifest.
+/// The size limit for a configuration or a manifest.
 pub const DOCUMENT_BYTES_MAX: u64 = 8 * 1024 * 1024;

@@ -1,8 +1,6 @@
-//! Questions to a registry that pull nothing.
+//! Queries a registry without pulling anything: manifests, configurations and login checks.
 //!
-//! Owns: what it has under a name, and whether it takes a login.
-//! Does not know: this node's images. Invariant: a login is sent only to the registry that was
-//! named.
+//! Credentials are sent only to the registry that was named, never to a mirror.
 
 use futures::future::BoxFuture;
 use interfaces::runtime::{RegistryAuth, RuntimeError};
@@ -17,13 +15,13 @@ use crate::parse_name;
 use crate::proof::ManifestChain;
 use crate::transport::ways;
 
-/// Manifest descriptor that a registry has under an image's name, and the platforms of the image.
+/// The descriptor and the platforms of an image in a registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RemoteImage {
     pub media_type: String,
     pub digest: String,
     pub size: u64,
-    /// Architecture and system of each variant.
+    /// The architecture and operating system of each variant.
     pub platforms: Vec<(String, String)>,
 }
 
@@ -87,7 +85,8 @@ impl RegistryClient {
         })
     }
 
-    /// Checks that a registry, named as docker's clients name it, accepts these credentials.
+    /// Checks that a registry accepts these credentials. `registry` is a name or a URL, as Docker's
+    /// clients send it.
     pub fn check_login<'a>(
         &'a self,
         registry: &'a str,
@@ -120,7 +119,7 @@ async fn ask(session: &Session) -> Result<RemoteImage, RuntimeError> {
     Ok(RemoteImage { media_type, digest, size, platforms })
 }
 
-/// The host that answers for a registry's name or address.
+/// Returns the host that serves the API for a registry's name or URL.
 pub(crate) fn api_host(registry: &str) -> &str {
     let host = registry.trim_start_matches("https://").trim_start_matches("http://");
     match host.split('/').next().unwrap_or_default() {

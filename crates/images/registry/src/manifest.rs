@@ -1,8 +1,6 @@
-//! Manifests and indexes, OCI's and docker's alike.
+//! Parses manifests and indexes in both the OCI and the Docker format.
 //!
-//! Owns: their form and the choice of a platform.
-//! Does not know: where they come from.
-//! Invariant: an entry is chosen only when a container of it can run on this machine.
+//! It also picks the entry of an index that can run on this machine.
 
 use std::collections::BTreeMap;
 
@@ -33,7 +31,7 @@ pub struct Platform {
     pub variant: Option<String>,
 }
 
-/// One image.
+/// The configuration and layers of one image.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct Manifest {
     pub config: Descriptor,
@@ -41,7 +39,7 @@ pub struct Manifest {
     pub layers: Vec<Descriptor>,
 }
 
-/// One image for several platforms.
+/// The variants of an image for several platforms.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub struct ManifestIndex {
     #[serde(default)]
@@ -60,7 +58,7 @@ pub fn is_index(bytes: &[u8]) -> bool {
         .is_ok_and(|value| value.get("manifests").is_some())
 }
 
-/// The best entry for this machine; attestations and foreign platforms are passed over.
+/// Returns the best entry for this machine, skipping attestations and other platforms.
 pub fn choose_platform(entries: &[Descriptor]) -> Option<&Descriptor> {
     choose(entries, architecture(), variant())
 }
@@ -89,12 +87,12 @@ fn choose<'a>(
     ranked.min_by_key(|(rank, _)| *rank).map(|(_, entry)| entry)
 }
 
-/// `v7` is 7.
+/// Parses a variant such as `v7` into 7.
 fn level(variant: &str) -> Option<u32> {
     variant.strip_prefix('v')?.parse().ok()
 }
 
-/// This machine in the words of images.
+/// Returns this machine's architecture as images name it, such as `amd64`.
 pub fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

@@ -1,8 +1,6 @@
-//! What a registry's refusal means: whether to ask again, and when.
+//! Classifies failed requests as temporary or final, and computes the delay before a retry.
 //!
-//! Owns: telling final answers from temporary ones, and the waits between tries.
-//! Does not know: what was asked for.
-//! Invariant: every wait is bounded.
+//! Every delay is bounded, even one that the server asks for.
 
 use std::io;
 use std::time::{Duration, SystemTime};
@@ -15,7 +13,7 @@ use serde::Deserialize;
 use crate::redirect::SendError;
 use crate::transport::read;
 
-/// Why a registry did not give what it was asked for.
+/// Why a request to a registry failed.
 #[derive(Debug, thiserror::Error)]
 pub enum AskError {
     /// It answered, in the words of OCI's distribution specification if it knows them.
@@ -32,7 +30,7 @@ pub enum AskError {
     },
     #[error("the connection failed")]
     Io(#[from] io::Error),
-    /// Said already, with the image's name.
+    /// The login failed. The error already names the image.
     #[error(transparent)]
     Login(RuntimeError),
 }
@@ -104,7 +102,7 @@ impl AskError {
         self.status() == Some(StatusCode::TOO_MANY_REQUESTS) || self.says(&["TOOMANYREQUESTS"])
     }
 
-    /// Another try would give the same answer.
+    /// Returns `true` if a retry would fail in the same way.
     pub(crate) fn is_final(&self) -> bool {
         match self {
             Self::Refused { status, .. } => {
@@ -120,27 +118,26 @@ impl AskError {
         }
     }
 
-    /// How long to wait before the next try. A registry that has had too many requests gets more
-    /// time than others.
+    /// Returns the delay before the next attempt. It is longer after a rate limit.
     pub(crate) fn pause(&self, failures: u32) -> Duration {
         let after = if let Self::Refused { after, .. } = self { *after } else { None };
         pause(if self.is_limited() { failures + 4 } else { failures }, after)
     }
 }
 
-/// The time that a registry asks for before the next try.
+/// Returns the delay that the response's `Retry-After` header asks for.
 pub(crate) fn retry_after(answer: &Response) -> Option<Duration> {
     let after = answer.headers().get(RETRY_AFTER)?.to_str().ok()?;
     let until = || httpdate::parse_http_date(after).ok()?.duration_since(SystemTime::now()).ok();
     after.trim().parse().ok().map(Duration::from_secs).or_else(until)
 }
 
-/// How long to wait after so many failures, and at least as long as the registry asks for.
+/// Returns the delay after this many failures, which is at least what the registry asked for.
 pub(crate) fn pause(failures: u32, after: Option<Duration>) -> Duration {
     backoff(failures).max(after.unwrap_or_default().min(RETRY_AFTER_MAX))
 }
 
-/// Doubles, up to ten seconds, with up to a quarter on top so that nodes do not move in step.
+/// Doubles up to ten seconds, plus up to 25% of jitter so that nodes do not retry in step.
 fn backoff(failures: u32) -> Duration {
     let base = BACKOFF_MIN.saturating_mul(1 << failures.saturating_sub(1).min(6)).min(BACKOFF_MAX);
     let noise = clock::now_ms().wrapping_mul(0x9E37_79B9) % 1_000;
@@ -150,10 +147,10 @@ fn backoff(failures: u32) -> Duration {
 const BACKOFF_MIN: Duration = Duration::from_millis(250);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 
-/// Longest time that a server may ask for.
+/// The longest delay that a server may ask for.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
-/// Of a refusal, which a page of HTML may be.
+/// How much of an error response is read. It may be a whole HTML page.
 const WORDS_BYTES_MAX: usize = 64 * 1024;
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
-//! The search of a registry's index: `GET /v1/search`, which Docker Hub and a few others have.
+//! Searches a registry with `GET /v1/search`, which Docker Hub and a few others support.
 //!
-//! Owns: which registry a term means, and the request. Does not know: filters.
-//! Invariant: a login goes to the registry that the term names, and to no other.
+//! Credentials are sent only to the registry that the search term names.
 
 use futures::future::BoxFuture;
 use interfaces::runtime::{RegistryAuth, RuntimeError};
@@ -15,7 +14,7 @@ use crate::lookup::{api_host, login_failed};
 use crate::redirect;
 use crate::transport::{read, ways};
 
-/// One repository that was found, with the names of docker's API.
+/// A repository that was found. The field names are those of Docker's API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SearchResult {
@@ -31,7 +30,7 @@ struct Page {
 }
 
 impl RegistryClient {
-    /// Searches Docker Hub, or with `HOST/WORD` another registry.
+    /// Searches Docker Hub, or another registry if the term has the form `HOST/WORD`.
     pub fn search_images<'a>(
         &'a self,
         term: &'a str,
@@ -42,7 +41,7 @@ impl RegistryClient {
     }
 }
 
-/// The registry's host, and the words.
+/// Splits a term into the registry's host and the query.
 fn split(term: &str) -> (&str, &str) {
     let is_host = |first: &str| first == "localhost" || first.contains(['.', ':']);
     let (host, words) =

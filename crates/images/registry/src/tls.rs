@@ -1,9 +1,8 @@
-//! Whose certificates count when a registry is spoken to over TLS.
+//! Builds the TLS configuration for connections to registries and log receivers.
 //!
-//! Owns: the system's authorities, those that an administrator put where docker looks for them, and
-//! the certificate that this node shows.
-//! Does not know: registries, HTTP.
-//! Invariant: a certificate that nobody vouches for is taken only where all are.
+//! It combines the system's CA certificates with those that an administrator has put where Docker
+//! looks for them, and adds a client certificate if there is one. An unverified certificate is
+//! accepted only if verification is turned off altogether.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,19 +18,19 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-/// Certificate authorities that count for one server, and this node's own certificate.
+/// The CA certificates that are trusted for one server, and this node's client certificate.
 #[derive(Debug, Default)]
 pub struct Trust {
     authorities: Vec<CertificateDer<'static>>,
-    /// Certificate chain and key that this node shows when a server asks who it is.
+    /// The certificate chain and key to present if the server asks for them.
     own: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
 }
 
 impl Trust {
-    /// The system's authorities, and those of `dir` as docker reads it (moby,
-    /// `daemon/pkg/registry/registry.go`, `ReadCertsDirectory`): `*.crt` are authorities, `*.cert`
-    /// with `*.key` is what this node shows, the first pair by name. A missing `dir` is as an empty
-    /// one.
+    /// Loads the system's CAs, and reads `dir` as Docker does (moby,
+    /// `daemon/pkg/registry/registry.go`, `ReadCertsDirectory`). `*.crt` files are CAs, and the
+    /// first `*.cert` and `*.key` pair by name is the client certificate. A missing directory
+    /// counts as empty.
     pub(crate) fn with_dir(dir: &Path) -> io::Result<Self> {
         let mut trust = Self { authorities: system_authorities(), own: None };
         let mut names = BTreeSet::new();
@@ -70,7 +69,7 @@ impl Trust {
         Ok(trust)
     }
 
-    /// The authorities of a file, else the system's, and what this node shows.
+    /// Loads the CAs from a file, or else the system's, and an optional client certificate and key.
     pub fn with_files(authority: Option<&Path>, shown: Option<(&Path, &Path)>) -> io::Result<Self> {
         let mut trust = Self::default();
         match authority {
@@ -81,12 +80,12 @@ impl Trust {
         Ok(trust)
     }
 
-    /// `true` if no certificate authority is known, so that no server's certificate can be checked.
+    /// Returns `true` if there are no CA certificates, so no server can be verified.
     pub(crate) fn knows_nobody(&self) -> bool {
         self.authorities.is_empty()
     }
 
-    /// For connections to servers whose certificate one of the authorities vouches for.
+    /// Returns a configuration that verifies the server's certificate.
     pub fn checked(self) -> Result<ClientConfig, Error> {
         let mut roots = RootCertStore::empty();
         // As everywhere, what is no certificate after all is passed over.
@@ -95,7 +94,7 @@ impl Trust {
         self.config(|provider| Arc::new(AuthorityVerifier { roots, known, provider }))
     }
 
-    /// For connections to any server.
+    /// Returns a configuration that accepts any server certificate.
     pub fn unchecked(self) -> Result<ClientConfig, Error> {
         self.config(|provider| Arc::new(NoVerifier { provider }))
     }
@@ -137,8 +136,8 @@ fn own(
     Ok((certificates(certificate)?, shown))
 }
 
-/// Where Go, and so docker, looks (`crypto/x509/root_unix.go` and `root_linux.go`): the first file
-/// that is there, and all folders.
+/// Looks where Go, and therefore Docker, looks (`crypto/x509/root_unix.go` and `root_linux.go`): in
+/// the first file that exists, and in all directories.
 fn system_authorities() -> Vec<CertificateDer<'static>> {
     let from_env = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
     let files: Vec<PathBuf> = match from_env("SSL_CERT_FILE") {
@@ -170,7 +169,7 @@ const SYSTEM_FILES: &[&str] = &[
 
 const SYSTEM_DIRS: &[&str] = &["/etc/ssl/certs", "/etc/pki/tls/certs"];
 
-/// Takes what an authority vouches for, and an authority's own certificate.
+/// Accepts a certificate that a trusted CA has signed, or a trusted CA's own certificate.
 #[derive(Debug)]
 struct AuthorityVerifier {
     roots: RootCertStore,
@@ -234,13 +233,13 @@ impl ServerCertVerifier for AuthorityVerifier {
     }
 }
 
-/// rustls passes on what it has no word for.
+/// rustls has no variant for this error, and passes on webpki's.
 fn is_authority(error: &Error) -> bool {
     format!("{error:?}").contains("CaUsedAsEndEntity")
 }
 
-/// Takes every certificate, also one of X.509 version 1. webpki cannot read those, so no signature
-/// is looked at either.
+/// Accepts every certificate, including X.509 version 1. webpki cannot parse those, so signatures
+/// are not checked either.
 #[derive(Debug)]
 struct NoVerifier {
     provider: Arc<CryptoProvider>,

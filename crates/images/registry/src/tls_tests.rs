@@ -1,4 +1,4 @@
-//! A server of TLS with a certificate of its own, and who takes it.
+//! Tests which clients accept a server with a self-signed certificate.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -7,12 +7,11 @@ use rustls::{ClientConnection, ServerConfig, ServerConnection, StreamOwned};
 
 use super::*;
 
-/// As `openssl req -x509` makes it: an authority, and a server's at once; for 127.0.0.1 and
-/// `registry.test`, up to 2120.
+/// A certificate as `openssl req -x509` creates it, which is both a CA and a server certificate. It
+/// is valid for 127.0.0.1 and `registry.test` until 2120.
 const CERTIFICATE: &str = include_str!("../tests/data/server.crt");
 const KEY: &str = include_str!("../tests/data/server.key");
 
-/// Of a server with that certificate.
 fn server_config() -> Arc<ServerConfig> {
     let chain = vec![CertificateDer::from_pem_slice(CERTIFICATE.as_bytes()).unwrap()];
     let key = PrivateKeyDer::from_pem_slice(KEY.as_bytes()).unwrap();
@@ -25,7 +24,7 @@ fn server_config() -> Arc<ServerConfig> {
     Arc::new(config.unwrap())
 }
 
-/// Such a server for one connection, to which it says `hello`.
+/// Starts a server that accepts one connection and sends `hello`.
 fn serve() -> (std::net::SocketAddr, std::thread::JoinHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -37,7 +36,7 @@ fn serve() -> (std::net::SocketAddr, std::thread::JoinHandle<()>) {
     (address, server)
 }
 
-/// Starts such a server and reads its greeting, as a client that knows the server by `name`.
+/// Starts a server, connects to it as `name` and reads its greeting.
 fn hear(config: Result<ClientConfig, Error>, name: &str) -> io::Result<()> {
     let (address, server) = serve();
     let name = ServerName::try_from(name.to_owned()).unwrap();

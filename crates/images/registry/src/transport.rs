@@ -1,9 +1,8 @@
-//! How a registry is reached: with TLS or without, and over which proxy.
+//! Decides how a registry is reached, with or without TLS and through which proxy, and builds the
+//! HTTP client.
 //!
-//! Owns: the order in which ways are tried, and the HTTP client.
-//! Does not know: logins, images.
-//! Invariant: a registry that is not named as insecure is spoken to over checked TLS only, and this
-//! machine never through a proxy.
+//! Unless a registry is on loopback or listed as insecure, only verified TLS is used. Loopback
+//! addresses never go through a proxy.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -21,16 +20,14 @@ use crate::tls::Trust;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Way {
-    /// TLS, with a certificate that somebody vouches for.
     Checked,
-    /// TLS, with any certificate.
     Unchecked,
     Plain,
 }
 
-/// The ways to a registry in docker's order: one named as insecure may have TLS with a certificate
-/// that nobody knows (dockerd's manual, "Insecure registries"). On this machine it is the other way
-/// round: it was always spoken to without TLS here.
+/// Returns the transports to try, in Docker's order: an insecure registry may still use TLS with an
+/// unknown certificate (dockerd's manual, "Insecure registries"). On loopback, plain HTTP comes
+/// first.
 pub(crate) async fn ways(host: &str, insecure: &[String]) -> Vec<Way> {
     if is_loopback(host) {
         return vec![Way::Plain, Way::Unchecked];
@@ -42,7 +39,7 @@ pub(crate) async fn ways(host: &str, insecure: &[String]) -> Vec<Way> {
     vec![Way::Checked]
 }
 
-/// As docker's, a network counts for names too: for what they mean now.
+/// As in Docker, an insecure CIDR range also matches host names that currently resolve into it.
 async fn is_in_networks(host: &str, insecure: &[String]) -> bool {
     let networks: Vec<IpNet> = insecure.iter().filter_map(|text| text.parse().ok()).collect();
     if networks.is_empty() {
@@ -71,10 +68,10 @@ pub(crate) fn is_loopback(host: &str) -> bool {
     name == "localhost" || name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-/// One registry, by one way.
+/// The HTTP clients for one registry and one transport.
 #[derive(Debug)]
 pub(crate) struct Line {
-    /// `index.docker.io`, `host:port`.
+    /// For example `index.docker.io` or `host:port`.
     pub(crate) host: String,
     pub(crate) way: Way,
     root: Url,
@@ -162,7 +159,7 @@ impl Line {
     }
 }
 
-/// The body of an answer, and at most a little more than `bytes_max` of it.
+/// Reads a response's body, and stops shortly after `bytes_max`.
 pub(crate) async fn read(mut answer: Response, bytes_max: usize) -> reqwest::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     while let Some(chunk) = answer.chunk().await? {
@@ -174,14 +171,13 @@ pub(crate) async fn read(mut answer: Response, bytes_max: usize) -> reqwest::Res
     Ok(bytes)
 }
 
-/// `true` if the answer is not from a server that speaks this way: servers with TLS answer like
-/// this to a request without it.
+/// Returns `true` for the response that a TLS server gives to a plain HTTP request.
 pub(crate) fn is_wrong_way(way: Way, answer: &Response) -> bool {
     way == Way::Plain && answer.status() == StatusCode::BAD_REQUEST
 }
 
-/// As Go's library, and so docker, reads the environment (`golang.org/x/net/http/httpproxy`): this
-/// machine is asked directly, whatever `NO_PROXY` says.
+/// Reads the proxy variables as Go, and therefore Docker, does (`golang.org/x/net/http/httpproxy`).
+/// Loopback is always reached directly, whatever `NO_PROXY` says.
 fn proxies(variable: impl Fn(&str) -> Option<String>) -> Result<Vec<Proxy>, String> {
     let first = |name: &str| {
         let found = variable(name).filter(|value| !value.is_empty());
@@ -205,21 +201,21 @@ fn proxies(variable: impl Fn(&str) -> Option<String>) -> Result<Vec<Proxy>, Stri
     Ok(found)
 }
 
-/// For hosts of this machine there is no proxy.
+/// The hosts that never use a proxy.
 const THIS_MACHINE: &str = "localhost,127.0.0.0/8,::1";
 
-/// Docker's, with a folder for each `HOST[:PORT]`.
+/// Docker's certificate directory, with a subdirectory for each `HOST[:PORT]`.
 const CERTIFICATES: &str = "/etc/docker/certs.d";
 
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 
-/// Without a byte.
+/// How long a transfer may go without a single byte.
 pub(crate) const STALL_LIMIT: Duration = Duration::from_secs(60);
 
-/// For one blob, however steadily it goes.
+/// The limit for uploading one blob, even if it keeps making progress.
 const UPLOAD_LIMIT: Duration = Duration::from_secs(24 * 3_600);
 
-/// For the address of a name.
+/// The limit for resolving a host name.
 const NAME_LIMIT: Duration = Duration::from_secs(5);
 
 #[cfg(test)]

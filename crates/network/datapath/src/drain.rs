@@ -1,10 +1,10 @@
-//! Connections of who leaves: those that are open still, and flows that must look for another way.
+//! Counts the open connections to a container that is being drained, and removes its UDP flows from
+//! conntrack.
 //!
-//! Owns: looking at tracked connections, apart from all other work on the node.
-//! Does not know: how long anybody may wait.
-//! Invariant: one look at a namespace answers everybody who waits, and looking takes at most a
-//! tenth of a core: the kernel walks its whole table for each question. Whatever is tracked or not,
-//! a connection that a container's programs have is seen.
+//! The kernel walks its whole conntrack table for each query. One scan of a namespace therefore
+//! serves all waiting requests, and scanning takes at most a tenth of a core. Scans run separately
+//! from the node's other work. A container's own sockets are checked too, so untracked connections
+//! are not missed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,17 +24,17 @@ use crate::kernel::{sockets, tracking};
 use crate::namespace::persistent::enter;
 use crate::node::Node;
 
-/// Addresses, by the namespaces that track what goes there.
+/// Addresses, grouped by the namespace that tracks connections to them.
 pub(crate) type Places = BTreeMap<Scope, BTreeSet<IpAddr>>;
 
-/// A container that leaves.
+/// A container whose connections are being drained.
 #[derive(Clone, Debug)]
 pub(crate) struct Leaver {
     pub(crate) id: String,
     pub(crate) places: Places,
 }
 
-/// Requests that the next look at connections has to answer.
+/// The requests that the next scan has to serve.
 #[derive(Debug, Default)]
 struct Questions {
     counted: Vec<(Leaver, oneshot::Sender<usize>)>,
@@ -42,7 +42,7 @@ struct Questions {
     told: Vec<oneshot::Sender<()>>,
 }
 
-/// Queue of requests that wait for a look at connections.
+/// The requests that are waiting for a scan.
 #[derive(Debug, Default)]
 pub(crate) struct Looks(Mutex<State>);
 
@@ -59,22 +59,22 @@ impl Looks {
 }
 
 impl DataPath {
-    /// Open TCP connections to the addresses, as far as they are tracked or end in the container's
-    /// own namespace; those that do both count twice. `None`: nobody can say.
+    /// Counts the open TCP connections to the container, both in conntrack and in its own
+    /// namespace, so some count twice. Returns `None` if they cannot be counted.
     pub(crate) async fn open_connections(&self, leaver: Leaver) -> Option<usize> {
         let (answer, answered) = oneshot::channel();
         self.ask(|questions| questions.counted.push((leaver, answer)));
         answered.await.ok()
     }
 
-    /// Flows of datagrams to the addresses are looked at anew. Does not wait for it.
+    /// Removes the UDP flows to these addresses in the background, so that they are balanced again.
     pub(crate) fn forget_soon(&self, places: Places) {
         if !places.is_empty() {
             self.ask(|questions| join(&mut questions.forgotten, places));
         }
     }
 
-    /// The same; returns when it is so.
+    /// Like [`Self::forget_soon`], but waits for the result.
     pub(crate) async fn forget(&self, places: Places) {
         let (tell, told) = oneshot::channel();
         self.ask(|questions| {
@@ -110,7 +110,7 @@ impl DataPath {
         }
     }
 
-    /// A namespace that is not there has no connections; what cannot be counted has no answer.
+    /// A missing namespace has no connections. A count that fails gets no result.
     fn answer(&self, questions: Questions) {
         let mut counted = Places::new();
         for (leaver, _) in &questions.counted {
@@ -156,7 +156,7 @@ impl DataPath {
         }
     }
 
-    /// A network without virtual addresses tracks nothing.
+    /// Needed because a network without virtual IPs tracks no connections.
     fn ending_in(&self, leaver: &Leaver) -> io::Result<usize> {
         let addresses: BTreeSet<IpAddr> = leaver.places.values().flatten().copied().collect();
         if addresses.is_empty() {
@@ -171,7 +171,7 @@ impl DataPath {
 }
 
 impl Node {
-    /// Where connections to a container come through.
+    /// Returns the namespaces and addresses through which connections reach a container.
     pub(crate) fn places_of(&self, id: &str) -> Places {
         let mut places = Places::new();
         for end in self.planner.containers().get(id).into_iter().flat_map(|c| &c.links) {
@@ -193,7 +193,7 @@ impl Node {
     }
 }
 
-/// Open TCP connections by the address that they lead to; forgets flows of datagrams on the way.
+/// Counts open TCP connections by backend address, and removes UDP flows on the way.
 fn look(
     namespace: &OwnedFd,
     counted: Option<BTreeSet<IpAddr>>,
@@ -223,8 +223,8 @@ fn join(places: &mut Places, more: Places) {
     }
 }
 
-/// Between two looks, in times of what the last one took.
+/// The pause between two scans, as a multiple of the last scan's duration.
 const LOOK_REST: u32 = 9;
 
-/// The longest pause between two looks.
+/// The longest pause between two scans.
 const LOOK_REST_MAX: Duration = Duration::from_secs(1);

@@ -1,8 +1,6 @@
-//! Rules for packets: ours, and the host's own firewall beside them.
+//! Defines Shoal's nftables tables, and makes its traffic pass the host's own firewall.
 //!
-//! Owns: the constant tables of our namespaces, and the rules that let our packets pass others'.
-//! Does not know: how a rule reaches the kernel.
-//! Invariant: a rule of somebody else is never changed or removed.
+//! Rules that belong to anyone else are never changed or removed.
 
 mod bypass;
 pub(crate) mod egress;

@@ -1,22 +1,22 @@
-//! The order in which changes to the node's data path are carried out.
+//! Serializes changes to the node's data path, and lets urgent ones go first.
 //!
-//! Owns: one change at a time, as the kernel has one lock for all of it. Does not know: changes.
-//! Invariant: what goes first waits for one of the others at most: managers stop a task ten seconds
-//! after a node was told to send nobody there any more, whether it has come to that or not.
+//! The kernel has a single lock for all of this anyway. An urgent change waits for at most one
+//! other, because managers stop a task ten seconds after telling the nodes to drain it, whether or
+//! not they have.
 
 use std::sync::Arc;
 
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-/// Waited for where waiting costs no thread.
+/// An async lock, so waiting for it costs no thread.
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
     inner: Arc<Mutex<()>>,
-    /// Of all that do not go first, one waits before the inner one.
+    /// Ordinary changes queue here, so only one of them at a time waits for the inner lock.
     outer: Arc<Mutex<()>>,
 }
 
-/// Whoever holds it may change the node.
+/// Its holder may change the node.
 pub(crate) struct Turn {
     _inner: OwnedMutexGuard<()>,
     _outer: Option<OwnedMutexGuard<()>>,
@@ -28,7 +28,7 @@ impl Gate {
         Turn { _inner: Arc::clone(&self.inner).lock_owned().await, _outer: Some(outer) }
     }
 
-    /// Before the others that wait, of which one may be at the inner lock already.
+    /// Goes ahead of the other waiters, except for one that may already be at the inner lock.
     pub(crate) async fn enter_first(&self) -> Turn {
         Turn { _inner: Arc::clone(&self.inner).lock_owned().await, _outer: None }
     }

@@ -1,8 +1,7 @@
-//! The kernel's interfaces: netlink, nftables, routes, links, switches and sockets.
+//! Talks to the kernel: netlink, nftables, routes, links, sysctls and sockets.
 //!
-//! Owns: what is sent to the kernel, and how its answers are read.
-//! Does not know: networks, containers or nodes.
-//! Invariant: every call concerns the namespace of the calling thread or socket.
+//! These modules know nothing about networks, containers or nodes. Each call acts on the namespace
+//! of the calling thread or of its socket.
 
 pub(crate) mod devices;
 pub(crate) mod hops;

@@ -1,15 +1,15 @@
-//! The data path of one node: what its containers reach, and what reaches them.
+//! Programs one node's network data path: namespaces, links, routes, neighbours and nftables
+//! tables.
 //!
-//! Owns: namespaces, links, routes, neighbours and filter tables of this daemon instance.
-//! Does not know: clusters, names, who runs in a namespace.
-//! Invariant: everything of ours carries the instance id, so that two daemons of one machine do not
-//! touch each other's; until the first full network map nothing of an earlier daemon is taken away.
+//! Each overlay network has its own routed namespace, the sandbox. It has a VXLAN device to the
+//! other nodes, a link to each container and a route to each address, but no bridge. New
+//! connections to a virtual IP are translated there. The mesh is one more such namespace: it is the
+//! containers' default route and the ingress network's sandbox, and it translates published ports.
+//! The host itself gets only one link and one table.
 //!
-//! Each network has a routed namespace of its own, the sandbox: a VXLAN device to the other nodes,
-//! a link to each container, a route to each address, no bridge. New connections to a virtual
-//! address are translated there. The mesh is one more such namespace: the default route of
-//! containers, the ingress network's sandbox, and where published ports are translated. The host
-//! itself has one link and one table.
+//! The `netplan` crate decides what the state should be. Everything created here carries the
+//! instance ID, so two daemons on one host never touch each other's state. Nothing that an earlier
+//! daemon left is removed before the first full network map has arrived.
 
 #![allow(unsafe_code)]
 
@@ -63,10 +63,10 @@ pub use crate::tunnel::encryption::{
 };
 pub use netplan::{AskedBy, LinkOptions, LocalContainer, LocalLink};
 
-/// Options that the data path is opened with.
+/// The settings for opening the data path.
 #[derive(Clone, Debug)]
 pub struct NetworkOptions {
-    /// The daemon's run directory; some directories below it are ours.
+    /// The daemon's run directory, in which the data path has a few subdirectories.
     pub run_dir: PathBuf,
     /// Names this daemon among those of one machine: letters, digits and `-`, at most 32.
     pub instance_id: String,
@@ -107,8 +107,8 @@ struct Inner {
 }
 
 impl DataPath {
-    /// Prepares the node in the network namespace of the calling thread, and adopts what an earlier
-    /// daemon of this instance left. Containers keep what they have.
+    /// Sets up the node in the calling thread's network namespace, and adopts what an earlier
+    /// daemon of this instance left. Running containers keep their networking.
     pub async fn open(options: NetworkOptions) -> Result<Self, RuntimeError> {
         let namespace = namespace::persistent::own_namespace()
             .map_err(|error| failed("find the network namespace", &chain(&error)))?;
@@ -145,47 +145,49 @@ impl DataPath {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// The node-local subnet.
+    /// Returns the node-local subnet.
     #[must_use]
     pub fn subnet(&self) -> Ipv4Net {
         self.inner.subnet
     }
 
-    /// The address of the host that `host-gateway` stands for.
+    /// Returns the address that `host-gateway` stands for.
     #[must_use]
     pub fn host_gateway(&self) -> Ipv4Addr {
         self.inner.host_gateway
     }
 
-    /// Ports of the node that its own programs must be kept from.
+    /// Watches the ports that must be reserved against the host's own processes.
     #[must_use]
     pub fn reservations(&self) -> watch::Receiver<BTreeSet<PortBinding>> {
         self.inner.reservations.subscribe()
     }
 
-    /// Returns a watch on the faults of this node; there is one condition for each code.
+    /// Watches this node's network problems. There is at most one condition per code.
     #[must_use]
     pub fn conditions(&self) -> watch::Receiver<Vec<Condition>> {
         self.inner.conditions.subscribe()
     }
 
-    /// Ports that somebody else holds: they are not published here.
+    /// Sets the ports that another process holds, which are therefore not published.
     pub async fn set_unavailable(&self, ports: BTreeSet<PortBinding>) -> Result<(), RuntimeError> {
         self.with("set the ports", move |node| node.set_unavailable(ports)).await
     }
 
-    /// Where managers listen: no container reaches these ports of any node. VXLAN's is always one.
+    /// Sets where the managers listen. Containers cannot reach these ports, or the VXLAN port, on
+    /// any node.
     pub async fn set_managers(&self, managers: BTreeSet<SocketAddr>) -> Result<(), RuntimeError> {
         self.with("guard the managers", move |node| node.set_managers(&managers)).await
     }
 
-    /// Where this node's VXLAN packets come from.
+    /// Sets the source address of this node's VXLAN packets.
     pub async fn set_address(&self, address: Option<IpAddr>) -> Result<(), RuntimeError> {
         self.with("set the data path address", move |node| node.set_address(address)).await
     }
 
-    /// As [`Network::attach`]; `begun` gets the container's links when its namespace is there,
-    /// while they are laid. It gets nothing when that does not come about.
+    /// Like [`Network::attach`], but sends the container's links to `begun` as soon as its
+    /// namespace exists, while they are still being created. Nothing is sent if it fails before
+    /// that.
     pub async fn attach_telling(
         &self,
         wanted: &ContainerNetwork,
@@ -206,7 +208,7 @@ impl DataPath {
         attached.map_err(|error| failed(step, &chain(&error)))
     }
 
-    /// Where a container's resolver listens, on 127.0.0.11 in its namespace.
+    /// Sets the port on 127.0.0.11 at which a container's resolver listens.
     pub async fn set_resolver(&self, id: &str, port: u16) -> Result<(), RuntimeError> {
         check_id(id)?;
         if self.inner.resolvers.port_of(id) == Some(port) {
@@ -216,18 +218,18 @@ impl DataPath {
         self.with("lead to the resolver", move |node| node.set_resolver(&id, port)).await
     }
 
-    /// Describes this node's data path, of which `address` is the end, for the managers.
+    /// Describes this node's data path, which ends at `address`, for the managers.
     pub async fn survey(&self, address: Option<IpAddr>) -> Result<types::DataPath, RuntimeError> {
         self.with("look at the node's links", move |node| node.survey(address)).await
     }
 
-    /// Compares everything with the kernel and makes it as wanted; answers how much differed.
+    /// Compares everything with the kernel, repairs it, and returns the number of differences.
     pub async fn repair(&self) -> Result<usize, RuntimeError> {
         self.mend(true).await
     }
 
-    /// Keeps the kernel as wanted until told to stop: looks for changes by others twice a second,
-    /// and compares everything every few seconds.
+    /// Keeps the kernel in the desired state until shutdown. It checks for outside changes twice a
+    /// second, and compares everything every few seconds.
     pub async fn run(&self, shutdown: impl Future<Output = ()> + Send) {
         let mut shutdown = std::pin::pin!(shutdown);
         let mut ticks = tokio::time::interval(LOOK_PERIOD);
@@ -267,17 +269,18 @@ impl DataPath {
         }
     }
 
-    /// How the kernel differs from what is wanted for one network, in words; nothing is mended.
+    /// Describes how the kernel differs from the desired state of one network, without repairing
+    /// it.
     pub async fn check(&self, network: NetworkId) -> Result<Vec<String>, RuntimeError> {
         self.with("check the network", move |node| node.check(network)).await
     }
 
-    /// Removes every trace of this instance: all containers' networks, the rules, the mounts.
+    /// Removes every trace of this instance: the containers' networks, the rules and the mounts.
     pub async fn remove_all(&self) -> Result<(), RuntimeError> {
         self.with("remove the network", Node::remove_all).await
     }
 
-    /// Does one thing to the node, in a thread that may wait.
+    /// Runs `work` on the node, on a thread that may block.
     async fn with<T: Send + 'static>(
         &self,
         step: &'static str,
@@ -288,9 +291,9 @@ impl DataPath {
         blocking(step, move || inner.carry_out(work)).await
     }
 
-    /// Programs what the managers say, before anything else that waits. A little of it in this
-    /// thread, where the runtime has others to go on with meanwhile: it takes little more than to
-    /// wake another thread and to be woken by it.
+    /// Applies an update from the managers ahead of all other waiting work. A small one runs on
+    /// this thread if the runtime has others, because it takes little longer than handing it to
+    /// another thread.
     async fn program(&self, update: NetworkMapUpdate) -> Result<Places, RuntimeError> {
         let step = "program the network";
         let is_here =
@@ -358,7 +361,7 @@ impl Network for DataPath {
 }
 
 impl Inner {
-    /// Does one thing to the node, and passes on what it changed.
+    /// Runs `work` on the node, and publishes what it changed.
     fn carry_out<T>(&self, work: impl FnOnce(&mut Node) -> io::Result<T>) -> io::Result<T> {
         let mut node = self.node();
         let result = work(&mut node);
@@ -407,7 +410,7 @@ async fn blocking<T: Send + 'static>(
     }
 }
 
-/// It is about a few services and endpoints, and nothing else.
+/// Returns `true` if the update touches only a few services and endpoints.
 fn is_little(update: &NetworkMapUpdate) -> bool {
     let removed = update.removed_services.len() + update.removed_endpoints.len();
     let others = update.networks.len() + update.peers.len() + update.removed_peers.len();
@@ -416,16 +419,16 @@ fn is_little(update: &NetworkMapUpdate) -> bool {
     !update.full && no_others && parts <= LITTLE
 }
 
-/// Parts whose programming takes some 0.1 ms.
+/// Applying this many parts takes about 0.1 ms.
 const LITTLE: usize = 16;
 
-/// How soon somebody else's change is noticed.
+/// How soon an outside change is noticed.
 const LOOK_PERIOD: Duration = Duration::from_millis(500);
 
 /// How soon the end of the last connection is noticed.
 const DRAIN_PERIOD: Duration = Duration::from_millis(100);
 
-/// One of so many looks compares everything, noticed or not.
+/// Every this many checks, everything is compared even if no change was noticed.
 const LOOKS_PER_COMPARISON: u32 = 10;
 
 #[cfg(test)]

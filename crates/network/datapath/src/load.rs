@@ -1,8 +1,7 @@
-//! Networks that come with very many endpoints, made while they are planned.
+//! Speeds up joining a network with very many endpoints, by installing its routes on another thread
+//! while they are still being planned.
 //!
-//! Owns: which networks are loaded so, and the thread that lays their routes meanwhile.
-//! Does not know: what is planned.
-//! Invariant: a network that was not loaded in full is compared as a whole afterwards.
+//! A network that could not be loaded completely is compared with the kernel as a whole afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,11 +15,11 @@ use crate::kernel::hops::Hops;
 use crate::namespace::space::{Filter, Space};
 use crate::node::Node;
 
-/// Where the routes of one namespace are laid.
+/// Installs the routes of one namespace.
 struct Lane {
     space: Space,
     hops: Hops,
-    /// How many routes will come, about.
+    /// The approximate number of routes to expect.
     count: usize,
     laid: io::Result<()>,
 }
@@ -28,8 +27,8 @@ struct Lane {
 type Routes = Vec<(RouteKey, RouteTo)>;
 
 impl Node {
-    /// Plans the rest of an update. Networks with very many endpoints are made meanwhile, and what
-    /// is answered is what is left to do. Others are to be changed as `whole` says.
+    /// Plans the rest of an update, and loads large networks meanwhile. Returns the remaining
+    /// changes. Other networks are changed as `whole` says.
     pub(crate) fn finish(
         &mut self,
         update: &NetworkMapUpdate,
@@ -92,7 +91,7 @@ impl Node {
         changes
     }
 
-    /// The networks of which nothing is there yet and that get very many endpoints; how many.
+    /// Returns the networks that are new here and get very many endpoints, with their number.
     fn large(&mut self, update: &NetworkMapUpdate) -> Vec<(Scope, usize)> {
         if update.endpoints.len() < ROUTES_AT_ONCE {
             return Vec::new();
@@ -108,8 +107,8 @@ impl Node {
         scopes
     }
 
-    /// Nothing can lead to other nodes in it. One that is left of an earlier daemon is not known
-    /// yet, and compared.
+    /// Returns `true` if the namespace cannot reach other nodes yet. One that an earlier daemon
+    /// left is still unknown, and is compared instead.
     fn has_no_device(&mut self, scope: Scope) -> bool {
         let there = self.sandbox_is_there(scope);
         let space = self.spaces.get_mut(&scope);
@@ -117,7 +116,8 @@ impl Node {
         self.planner.wanted(scope).is_some() && (!there || without)
     }
 
-    /// Makes a namespace with what is planned for it so far; `None`: it has no device yet.
+    /// Creates a namespace with what has been planned so far. Returns `None` if it has no device
+    /// yet.
     fn open_lane(&mut self, scope: Scope, count: usize) -> io::Result<Option<(Lane, Filter)>> {
         self.repair_scope(scope)?;
         let Some(mut space) = self.spaces.remove(&scope) else { return Ok(None) };
@@ -138,7 +138,7 @@ impl Node {
     }
 }
 
-/// Lays routes until no more come. After a failure the rest of a namespace is left out.
+/// Installs routes until no more arrive. After a failure, the rest of that namespace is skipped.
 fn lay(
     mut lanes: BTreeMap<Scope, Lane>,
     routes: &Receiver<(Scope, Routes)>,
@@ -150,5 +150,5 @@ fn lay(
     lanes
 }
 
-/// An endpoint has a route for each.
+/// An endpoint has one route per address family.
 const FAMILIES: usize = 2;

@@ -1,9 +1,7 @@
-//! Networks that the node has for itself, in the kernel.
+//! Creates the node's local networks in the kernel: bridges, macvlan and ipvlan parents, and the
+//! containers' links to them.
 //!
-//! Owns: bridges in the host's namespace, what stands in for a missing parent, and the links of
-//! containers to them.
-//! Does not know: who keeps the list of such networks, names.
-//! Invariant: a link of the host that we did not make is used, and never removed.
+//! A host link that Shoal did not create may be used, but is never removed.
 
 mod addresses;
 
@@ -26,14 +24,14 @@ use crate::namespace::pair::{PairEnd, add_pair};
 use crate::namespace::space::{Kind, Space};
 use crate::node::Node;
 
-/// The host's links and their addresses at one moment.
+/// A snapshot of the host's links and their addresses.
 struct HostLinks {
     links: Vec<Link>,
     addresses: Vec<(u32, IpNet)>,
 }
 
 impl Node {
-    /// Subnets for a new network, which keep clear of everything on this node.
+    /// Chooses subnets for a new network that overlap nothing on this node.
     pub(crate) fn plan_local(
         &mut self,
         spec: &NetworkSpec,
@@ -70,7 +68,7 @@ impl Node {
         Ok(netplan::choose_subnets(spec, &around))
     }
 
-    /// Takes a network, and makes in the kernel what it needs; refuses what the kernel cannot do.
+    /// Adds a network and creates its devices. Fails if the kernel does not support it.
     pub(crate) fn make_local(&mut self, network: &LocalNetwork) -> io::Result<Result<(), Fault>> {
         if self.local.get(&network.id) == Some(network) {
             return Ok(Ok(()));
@@ -96,8 +94,7 @@ impl Node {
         Ok(Err(refused))
     }
 
-    /// The networks that the node has, at the beginning. One that cannot be made now is made as
-    /// soon as it can be.
+    /// Sets the node's networks at startup. One that cannot be created now is retried later.
     pub(crate) fn set_local(&mut self, networks: Vec<LocalNetwork>) -> io::Result<()> {
         self.local = networks.into_iter().map(|network| (network.id, network)).collect();
         self.mend_local();
@@ -105,7 +102,7 @@ impl Node {
         self.repair_containers(false).map(drop)
     }
 
-    /// Forgets a network that no container is on, and takes down what was made for it.
+    /// Removes a network that has no containers, and the devices that were created for it.
     pub(crate) fn remove_local(&mut self, id: NetworkId) -> io::Result<Result<(), Fault>> {
         let Some(network) = self.local.get(&id).cloned() else { return Ok(Ok(())) };
         let on = |end: &LocalLink| end.network == Some(id);
@@ -138,7 +135,7 @@ impl Node {
         Ok(Ok(()))
     }
 
-    /// At the end of everything: the links go, the list is its owner's.
+    /// Deletes the devices of all networks at shutdown. The caller keeps the list of networks.
     pub(crate) fn take_down_local(&mut self) -> io::Result<()> {
         for network in std::mem::take(&mut self.local).into_values() {
             self.take_down(&network)?;
@@ -177,7 +174,7 @@ impl Node {
         }
     }
 
-    /// Name in the host's namespace of what the network stands on.
+    /// Returns the name of the network's bridge or parent on the host.
     pub(crate) fn local_device(&self, network: &LocalNetwork) -> String {
         let own = |letter: char| {
             let id = network.id.to_string();
@@ -191,8 +188,8 @@ impl Node {
         }
     }
 
-    /// Everything that the node's networks stand on, and that containers are plugged in; answers
-    /// how much differed.
+    /// Repairs the networks' devices and the containers' bridge ports, and returns the number of
+    /// differences.
     pub(crate) fn mend_local(&mut self) -> usize {
         let mut count = 0;
         if self.local.is_empty() {
@@ -223,7 +220,7 @@ impl Node {
         Ok(HostLinks { links: self.host.learn_links()?, addresses: self.host.route.addresses()? })
     }
 
-    /// Makes what a network stands on, if it is missing; answers whether something differed.
+    /// Creates a network's device if it is missing, and returns whether anything differed.
     fn ensure_local(&mut self, network: &LocalNetwork, host: &HostLinks) -> io::Result<bool> {
         let HostLinks { links, addresses } = host;
         let name = self.local_device(network);
@@ -256,7 +253,7 @@ impl Node {
         Ok(differs)
     }
 
-    /// A parent that is a VLAN of a link is made of it; one that nobody named is a dummy of ours.
+    /// Creates a parent that is a VLAN of another link, or a dummy link if no parent was given.
     fn ensure_parent(
         &mut self,
         network: &LocalNetwork,
@@ -300,7 +297,7 @@ impl Node {
         Ok(index)
     }
 
-    /// Checks that this kernel makes such links on this parent, by making one.
+    /// Checks that the kernel supports such links on this parent, by creating one.
     fn try_part(&mut self, network: &LocalNetwork) -> io::Result<Result<(), Fault>> {
         let parent = self.local_device(network);
         let Some(parent) = self.host.index_of(&parent)? else {
@@ -320,7 +317,7 @@ impl Node {
         Ok(Ok(()))
     }
 
-    /// Removes what was made for a network; what was there before stays.
+    /// Removes the devices that were created for a network, and keeps those that already existed.
     fn take_down(&mut self, network: &LocalNetwork) -> io::Result<()> {
         let name = self.local_device(network);
         let shared = self
@@ -335,7 +332,7 @@ impl Node {
         }
     }
 
-    /// Has the host's table know the bridges that there are.
+    /// Updates the bridges in the host's table.
     fn tell_bridges(&mut self) -> io::Result<()> {
         let bridges: BTreeMap<String, Bridge> = self
             .local
@@ -354,12 +351,12 @@ impl Node {
         self.pass_firewalls().map(drop)
     }
 
-    /// The network of the node's own that a link leads to.
+    /// Returns the local network that a link leads to.
     pub(crate) fn local_network(&self, end: &LocalLink) -> Option<LocalNetwork> {
         self.local.get(&end.network?).cloned()
     }
 
-    /// Lays one container's link to a network of the node's own, unless it is there.
+    /// Creates a container's link to a local network, unless it exists.
     pub(crate) fn lay_locally(
         &mut self,
         id: &str,
@@ -428,7 +425,7 @@ impl Node {
         Ok(true)
     }
 
-    /// Makes a container's part of one of the host's links.
+    /// Creates a container's macvlan or ipvlan link.
     fn lay_part(
         &mut self,
         network: &LocalNetwork,
@@ -466,7 +463,7 @@ impl Node {
         }
     }
 
-    /// Plugs in containers whose bridge was made anew.
+    /// Attaches the containers again after their bridge was recreated.
     fn plug_all(&mut self, network: &LocalNetwork, links: &[Link]) -> io::Result<usize> {
         if network.spec.driver != NetworkDriver::Bridge {
             return Ok(0);
@@ -542,14 +539,14 @@ fn cannot(network: &LocalNetwork, error: &io::Error) -> Fault {
     Fault { field: "--driver".into(), ..Fault::new(ErrorCode::FailedPrecondition, message) }
 }
 
-/// `eth0.50`: the link and the tag.
+/// Splits `eth0.50` into the link and the VLAN ID.
 fn split_vlan(name: &str) -> Option<(&str, u16)> {
     let (base, tag) = name.rsplit_once('.')?;
     let tag: u16 = tag.parse().ok()?;
     ((1..4095).contains(&tag) && !base.is_empty()).then_some((base, tag))
 }
 
-/// The bridge's own: it stays the same, whichever ports come and go.
+/// Returns a fixed MAC address, so that the bridge's does not change with its ports.
 fn bridge_hardware(network: &LocalNetwork) -> Hardware {
     let gateway = network.subnets.first().map(|subnet| subnet.gateway);
     match gateway {
@@ -559,7 +556,7 @@ fn bridge_hardware(network: &LocalNetwork) -> Hardware {
     }
 }
 
-/// Every link has such a route: it says nothing about what is in use.
+/// Every link has such a route, so it says nothing about which addresses are in use.
 fn is_for_neighbours(net: IpNet) -> bool {
     match net.addr() {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_multicast() || v4.is_loopback(),
@@ -567,5 +564,5 @@ fn is_for_neighbours(net: IpNet) -> bool {
     }
 }
 
-/// Of an identity in a link's name.
+/// How many characters of an ID go into a link's name.
 const ID_CHARS: usize = 8;

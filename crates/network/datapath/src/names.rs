@@ -1,8 +1,6 @@
-//! Names and addresses of one daemon's own things.
+//! Derives link names, table names and node-local subnets from a daemon's instance ID.
 //!
-//! Owns: what carries the instance, and which addresses are free on this host.
-//! Does not know: the kernel.
-//! Invariant: two instances have no name in common.
+//! Two instances never share a name.
 
 use std::io;
 use std::net::Ipv6Addr;
@@ -11,16 +9,16 @@ use interfaces::runtime::RuntimeError;
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use netplan::MeshLinks;
 
-/// Names that carry the instance.
+/// The names that are derived from the instance ID.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Names {
-    /// Of links in the host's namespace; six bytes.
+    /// The six-byte prefix of links on the host.
     pub(crate) link_prefix: String,
     /// The host's end of its link to the mesh.
     pub(crate) gateway: String,
     pub(crate) alias: String,
     pub(crate) table: String,
-    /// Links on their way out, to be removed in one step.
+    /// The link group that is used to delete many links in one step.
     pub(crate) group: u32,
     hash: u64,
 }
@@ -46,18 +44,18 @@ impl Names {
         })
     }
 
-    /// Of a container's links.
+    /// Returns the alias of a container's links.
     pub(crate) fn alias_of(&self, container: &str) -> String {
         format!("{}/{container}", self.alias)
     }
 
-    /// A unique local subnet of this instance's.
+    /// Returns a unique local IPv6 subnet for this instance.
     fn v6(&self, attempt: u16) -> Ipv6Net {
         let [a, b, c, d, e, ..] = self.hash.to_be_bytes();
         Ipv6Net::new_assert(unique_local([a, b, c, d, e], attempt), 64)
     }
 
-    /// Where IPv6 subnets of networks of the node's own are cut of.
+    /// Returns the prefix from which local networks get their IPv6 subnets.
     pub(crate) fn local_v6(&self) -> Ipv6Net {
         let [.., a, b, c, d, e] = self.hash.to_be_bytes();
         Ipv6Net::new_assert(unique_local([a, b, c, d, e], 0), 48)
@@ -69,7 +67,7 @@ fn unique_local([a, b, c, d, e]: [u8; 5], subnet: u16) -> Ipv6Addr {
     Ipv6Addr::new(word(0xfd, a), word(b, c), word(d, e), subnet, 0, 0, 0, 0)
 }
 
-/// The subnets that are in use by us already, else the first ones that overlap with no route.
+/// Returns the subnets that this instance already uses, or else the first that overlap no route.
 pub(crate) fn choose_links(
     names: &Names,
     own: &[IpNet],
@@ -103,12 +101,12 @@ pub(crate) fn choose_links(
     }
 }
 
-/// A link's name, from a number that only grows.
+/// Returns the name of a container's link, from a number that only increases.
 pub(crate) fn task_link(number: u64) -> String {
     format!("{}{}", netplan::link::TASK_PREFIX, short(number, 10).trim_end_matches('0'))
 }
 
-/// In base 36, the lowest digit first.
+/// Writes the least significant digit first.
 fn short(mut number: u64, length: usize) -> String {
     let mut out = String::with_capacity(length);
     for _ in 0..length {
@@ -134,8 +132,8 @@ pub(crate) fn check_id(id: &str) -> Result<(), RuntimeError> {
     Ok(())
 }
 
-/// Where node-local addresses are taken from when nothing is configured: ranges that neither
-/// docker nor common routers begin with. 4,086 containers a node.
+/// The default ranges for node-local addresses, which neither Docker nor common routers use first.
+/// Each has room for 4,086 containers.
 pub const CANDIDATES: &[&str] = &[
     "172.30.240.0/20",
     "172.29.240.0/20",
@@ -151,7 +149,7 @@ pub const CANDIDATES: &[&str] = &[
 
 const V6_CANDIDATES: u16 = 8;
 
-/// `true` if a link's name is one that a daemon of ours gives, whichever instance it is.
+/// Returns `true` for a link name of any Shoal daemon.
 #[must_use]
 pub fn is_own_link(name: &str) -> bool {
     let rest = name.strip_prefix('s').and_then(|rest| rest.split_once('-'));

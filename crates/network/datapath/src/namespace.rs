@@ -1,8 +1,7 @@
-//! Network namespaces: those of networks, of the mesh and of containers, with their links.
+//! Creates the network namespaces of overlay networks, the mesh and containers, and the links
+//! between them.
 //!
-//! Owns: making them, keeping them without a process, and connecting containers.
-//! Does not know: which containers there should be.
-//! Invariant: a namespace carries the instance id, and is taken away by its own daemon only.
+//! Every namespace carries the instance ID, and only its own daemon removes it.
 
 pub(crate) mod attach;
 pub(crate) mod container;

@@ -1,9 +1,8 @@
-//! The data path of one node, namespace by namespace. Everything here blocks.
+//! Holds the state of the node's data path, and makes each namespace follow the plan. All calls
+//! block.
 //!
-//! Owns: the spaces, the plan, and that the one follows the other.
-//! Does not know: who asks, and how many wait.
-//! Invariant: a space that could not be changed as planned is repaired as a whole before anything
-//! else is said about it.
+//! If a change to a namespace fails, that namespace is repaired as a whole before anything else is
+//! reported about it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -31,7 +30,7 @@ use crate::namespace::spare::Spares;
 use crate::standalone::Departed;
 use crate::tunnel::interface::Encryption;
 
-/// See the module.
+/// The plan, the namespaces, and what is known about the host.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) names: Names,
@@ -54,7 +53,7 @@ pub(crate) struct Node {
     /// The container that was compared last.
     pub(crate) compared: String,
     pub(crate) next_link: u64,
-    /// Networks of the node's own.
+    /// The node's local networks.
     pub(crate) local: BTreeMap<NetworkId, LocalNetwork>,
     peers: Peers,
     pub(crate) encryption: Encryption,
@@ -62,37 +61,37 @@ pub(crate) struct Node {
     pub(crate) departed: Departed,
 }
 
-/// State of the host, apart from links and tables of ours.
+/// The state of the host, apart from Shoal's own links and tables.
 #[derive(Debug, Default)]
 pub(crate) struct Around {
-    /// Where this node's VXLAN packets come from.
+    /// The source address of this node's VXLAN packets.
     pub(crate) address: Option<IpAddr>,
-    /// The link that has it.
+    /// The link that has this address.
     pub(crate) holder: Option<Link>,
-    /// Where packets leave the node; `None`: it has no default route.
+    /// The link of the default route, if there is one.
     pub(crate) uplink: Option<Uplink>,
-    /// The node has a way out for IPv6.
+    /// The node has outbound IPv6.
     pub(crate) v6_outwards: bool,
-    /// Tables of others that took no rules of ours at the last attempt.
+    /// Other firewalls' tables that rejected Shoal's rules at the last attempt.
     pub(crate) closed_tables: BTreeSet<String>,
 }
 
 /// Features that not every kernel has.
 #[derive(Debug)]
 pub(crate) struct Abilities {
-    /// There are objects for the time-outs of connections.
+    /// It supports conntrack timeout objects.
     pub(crate) time_outs: bool,
-    /// nftables sees what leaves a device.
+    /// nftables has the egress hook.
     pub(crate) egress_hook: bool,
 }
 
-/// Peers on each network, for the code that looks at the paths to them.
+/// The peers on each network, for the path monitor.
 #[derive(Debug)]
 struct Peers {
     all: AllPeers,
-    /// That is news.
+    /// They have changed since they were last taken.
     changed: bool,
-    /// Of the last socket for probes.
+    /// The token of the most recent probe socket.
     token: u64,
 }
 
@@ -147,7 +146,7 @@ impl Node {
         Ok(node)
     }
 
-    /// Containers that an earlier daemon connected.
+    /// Loads the containers that an earlier daemon connected.
     fn recall(&mut self) -> io::Result<()> {
         for (id, container) in self.records.read_all()? {
             if !self.containers.is_mounted(&id) {
@@ -159,7 +158,7 @@ impl Node {
         Ok(())
     }
 
-    /// Older kernels have no objects for time-outs: theirs are the host's own.
+    /// Older kernels have no timeout objects, and use the host's timeouts.
     fn probe_host(&mut self) -> io::Result<()> {
         if let Err(error) = self.repair_scope(Scope::Host) {
             tracing::warn!(%error, "connections of the mesh get the host's own time-outs");
@@ -169,8 +168,7 @@ impl Node {
         Ok(())
     }
 
-    /// Updates what is known of the host: addresses and routes that are not ours. `true` if the
-    /// plan has changed.
+    /// Reads the host's own addresses and routes again. Returns `true` if the plan has changed.
     pub(crate) fn look_around(&mut self) -> io::Result<bool> {
         let links = self.host.learn_links()?;
         let all = self.host.route.addresses()?;
@@ -198,8 +196,8 @@ impl Node {
         Ok(changed)
     }
 
-    /// Takes what the managers say; returns when the kernel holds it.
-    /// Answers what left the balancers, of whichever node.
+    /// Applies an update from the managers, and returns once the kernel has it. The result lists
+    /// the backends, on any node, that left the load balancers.
     pub(crate) fn update(&mut self, update: &NetworkMapUpdate) -> io::Result<Places> {
         let begun = self.planner.begin(update);
         let mut whole: BTreeSet<Scope> =
@@ -230,7 +228,7 @@ impl Node {
         departed
     }
 
-    /// Remembers who is on which network, for those who look at the paths to them.
+    /// Records the peers of each network, for the path monitor.
     fn note_peers(&mut self, update: &NetworkMapUpdate) {
         let mut touched: BTreeSet<NetworkId> = update.removed_networks.iter().copied().collect();
         touched.extend(update.networks.iter().map(|part| part.id));
@@ -243,12 +241,12 @@ impl Node {
         }
     }
 
-    /// The peers of all networks, when they are others than before.
+    /// Returns the peers of all networks if they have changed.
     pub(crate) fn take_peers(&mut self) -> Option<AllPeers> {
         std::mem::take(&mut self.peers.changed).then(|| self.peers.all.clone())
     }
 
-    /// Tells the answers of one socket from those of all others.
+    /// Returns a token that tells one socket's replies from all others.
     pub(crate) fn next_token(&mut self) -> u64 {
         self.peers.token = self.peers.token.wrapping_add(0x0001_0001_0000_0001);
         self.peers.token
@@ -279,7 +277,8 @@ impl Node {
         tunnel.into_iter().chain(all).collect()
     }
 
-    /// Makes the kernel follow the plan: `whole` ones by comparison, the others by the changes.
+    /// Makes the kernel follow the plan. Namespaces in `whole` are compared completely, and the
+    /// others get the changes.
     pub(crate) fn carry_out(
         &mut self,
         changes: BTreeMap<Scope, Changes>,
@@ -322,7 +321,7 @@ impl Node {
         }
     }
 
-    /// Compares one namespace with the plan and makes it so; answers how much differed.
+    /// Compares one namespace with the plan, repairs it, and returns the number of differences.
     pub(crate) fn repair_scope(&mut self, scope: Scope) -> io::Result<usize> {
         self.ensure(scope)?;
         let known = self.heard_full && (scope != Scope::Tunnel || self.has_keys());
@@ -335,7 +334,7 @@ impl Node {
         space.map_or(Ok(0), |space| space.repair(wanted, surplus))
     }
 
-    /// Looks at everything that may have changed, or at everything; answers how much differed.
+    /// Checks whatever may have changed, or everything, and returns the number of differences.
     pub(crate) fn repair(&mut self, thoroughly: bool) -> io::Result<usize> {
         let mut count = 0;
         let mut result = Ok(());
@@ -364,7 +363,7 @@ impl Node {
         Ok(count)
     }
 
-    /// Repairs one namespace; answers how much others had changed in it.
+    /// Repairs one namespace, and returns how much others had changed in it.
     fn mend_scope(&mut self, scope: Scope) -> io::Result<usize> {
         if scope != Scope::Tunnel {
             return self.repair_scope(scope);
@@ -376,7 +375,7 @@ impl Node {
         Ok(if follows { 0 } else { differing })
     }
 
-    /// How the kernel differs from what is wanted for one network, in words.
+    /// Describes how the kernel differs from the desired state of one network.
     pub(crate) fn check(&mut self, network: NetworkId) -> io::Result<Vec<String>> {
         let scope = self.scope_of(network);
         let Some(wanted) = self.planner.wanted(scope) else {
@@ -409,7 +408,7 @@ impl Node {
         Ok(all)
     }
 
-    /// Sandboxes of networks that this node has no part in any more.
+    /// Removes the sandboxes of networks that this node has left.
     fn remove_stale_sandboxes(&mut self) -> io::Result<()> {
         if !self.heard_full {
             return Ok(());
@@ -451,7 +450,7 @@ impl Node {
         self.carry_out(changes, &BTreeSet::new())
     }
 
-    /// The containers of tasks; those whose namespace is gone are forgotten on the way.
+    /// Lists the containers of tasks, and forgets those whose namespace is gone.
     pub(crate) fn observe(&mut self) -> io::Result<Vec<String>> {
         let mut there = self.containers.list()?;
         there.retain(|id| !self.is_standalone(id));
@@ -469,7 +468,7 @@ impl Node {
         Ok(there)
     }
 
-    /// Takes everything of this instance away.
+    /// Removes everything that belongs to this instance.
     pub(crate) fn remove_all(&mut self) -> io::Result<()> {
         let all: Vec<String> = self.planner.containers().keys().cloned().collect();
         for id in all.into_iter().chain(self.containers.list()?) {
@@ -492,7 +491,7 @@ impl Node {
         self.sandboxes.close()
     }
 
-    /// All that the managers know was said once.
+    /// Returns `true` once a full network map has arrived.
     pub(crate) fn has_heard(&self) -> bool {
         self.heard_full
     }
@@ -502,7 +501,6 @@ impl Node {
     }
 }
 
-/// The subnets of the link to the mesh.
 fn find_links(host: &mut Space, names: &Names, asked: Option<Ipv4Net>) -> io::Result<MeshLinks> {
     let gateway = host.index(&names.gateway)?;
     let addresses = host.route.addresses()?;
@@ -520,13 +518,13 @@ fn find_links(host: &mut Space, names: &Names, asked: Option<Ipv4Net>) -> io::Re
         .ok_or_else(|| io::Error::other("every candidate subnet is in use; name one"))
 }
 
-/// Where this process begins to count, unlike any other.
+/// Returns a starting token that differs from that of any other process.
 fn first_token() -> u64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let now = now.unwrap_or_default().as_nanos() as u64;
     now ^ (u64::from(std::process::id()) << 48)
 }
 
-/// Names of the mesh's namespace and of the tunnel's; no network's identity is so short.
+/// The name of the mesh's namespace. No network's ID is this short.
 pub(crate) const MESH: &str = "mesh";
 pub(crate) const TUNNEL: &str = "enc";

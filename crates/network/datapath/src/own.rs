@@ -1,8 +1,7 @@
-//! What the daemon may ask of networks that the node has for itself, and of who is on them.
+//! The data path's API for local networks: creating and removing them, and connecting running
+//! containers.
 //!
-//! Owns: connecting a running container to such a network, and disconnecting it.
-//! Does not know: the list's owner, names, the cluster.
-//! Invariant: a container that could not be connected is as it was before.
+//! If connecting a container fails, it is left as it was.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -19,64 +18,51 @@ use crate::DataPath;
 use crate::namespace::attach::{Lead, missing_links};
 use crate::node::Node;
 
-/// How a container is to be on a network.
+/// How to connect a container to a network.
 #[derive(Clone, Debug)]
 pub struct Joining {
-    /// Addresses that are not said are chosen.
+    /// Missing addresses are allocated.
     pub attachment: Attachment,
-    /// Further names on this network.
+    /// Additional names on this network.
     pub aliases: Vec<String>,
 }
 
 impl DataPath {
-    /// The networks that the node has, at the beginning.
+    /// Sets the node's local networks at startup.
     pub async fn set_local(&self, networks: Vec<LocalNetwork>) -> Result<(), RuntimeError> {
         self.with("make the node's own networks", move |node| node.set_local(networks)).await
     }
 
-    /// Subnets for a new network of the node's own.
-    ///
-    /// # Errors
-    /// When those asked for are somebody else's, or none is free.
+    /// Chooses subnets for a new local network. Fails if the requested ones are in use, or none is
+    /// free.
     pub async fn plan_local(&self, spec: NetworkSpec) -> Result<Vec<Subnet>, Fault> {
         self.fallibly("choose subnets", move |node| node.plan_local(&spec)).await
     }
 
-    /// Makes a network of the node's own. What is there already is no error.
-    ///
-    /// # Errors
-    /// When the kernel or the host cannot do it; then nothing is left of it.
+    /// Creates a local network, unless it exists. If that fails, nothing of it is left.
     pub async fn make_local(&self, network: LocalNetwork) -> Result<(), Fault> {
         self.fallibly("make the network", move |node| node.make_local(&network)).await
     }
 
-    /// Takes it down again.
-    ///
-    /// # Errors
-    /// When a container is on it.
+    /// Removes a local network. Fails if a container is on it.
     pub async fn remove_local(&self, id: NetworkId) -> Result<(), Fault> {
         self.fallibly("remove the network", move |node| node.remove_local(id)).await
     }
 
-    /// Connects a running container to a network of the node's own.
-    ///
-    /// # Errors
-    /// When it cannot be; then nothing has changed.
+    /// Connects a running container to a local network. If that fails, nothing has changed.
     pub async fn join(&self, id: &str, joining: Joining) -> Result<(), Fault> {
         let id = id.to_owned();
         self.fallibly("connect the container", move |node| node.join(&id, &joining)).await
     }
 
-    /// Disconnects it from a network that it was connected to.
-    ///
-    /// # Errors
-    /// When its service wants it there, or it is not there.
+    /// Disconnects a container from a network. Fails if it is not connected, or if its service
+    /// requires the network.
     pub async fn part(&self, id: &str, network: NetworkId) -> Result<(), Fault> {
         let id = id.to_owned();
         self.fallibly("disconnect the container", move |node| node.part(&id, network)).await
     }
 
-    /// The containers of this node as they are connected.
+    /// Returns this node's containers with their attachments.
     #[must_use]
     pub fn containers(&self) -> Vec<(String, LocalContainer)> {
         self.inner
@@ -86,25 +72,24 @@ impl DataPath {
             .collect()
     }
 
-    /// One of them.
     #[must_use]
     pub fn container(&self, id: &str) -> Option<LocalContainer> {
         self.inner.attached().get(id).cloned()
     }
 
-    /// Where a container's network namespace is.
+    /// Returns the path of a container's network namespace.
     #[must_use]
     pub fn netns(&self, id: &str) -> std::path::PathBuf {
         self.inner.containers.path(id)
     }
 
-    /// The networks of the node's own that are in the kernel.
+    /// Returns the local networks that exist in the kernel.
     #[must_use]
     pub fn local(&self) -> Vec<LocalNetwork> {
         self.inner.node().local.values().cloned().collect()
     }
 
-    /// The networks of the cluster that this node takes part in.
+    /// Returns the cluster networks that this node is on.
     #[must_use]
     pub fn overlays(&self) -> Vec<NetworkPart> {
         let node = self.inner.node();
@@ -246,7 +231,7 @@ impl Node {
         self.turn(id, &before, &after).map(Ok)
     }
 
-    /// From one form of a container to another that differs in what it was connected to.
+    /// Changes a container from one set of attachments to another.
     pub(crate) fn turn(
         &mut self,
         id: &str,

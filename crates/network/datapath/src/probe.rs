@@ -1,8 +1,7 @@
-//! Checks of the data path while it is in use.
+//! Monitors the data path while it is in use: probes peers, notices packets from unknown senders,
+//! and derives node conditions.
 //!
-//! Owns: probes of the paths to peers, packets of strangers, and the conditions that follow.
-//! Does not know: what the managers do with a condition.
-//! Invariant: a check changes nothing of the data path.
+//! None of these checks changes the data path.
 
 pub(crate) mod conditions;
 pub(crate) mod paths;

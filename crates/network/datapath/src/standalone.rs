@@ -1,9 +1,8 @@
-//! Standalone containers in the data path.
+//! Connects standalone containers, by moving each from its current attachments to the desired ones.
 //!
-//! Owns: the way from what such a container has to what it should have, and back on a failure.
-//! Does not know: names of networks, the managers, resolvers.
-//! Invariant: a link that stays is not touched. Namespaces are made and unmounted outside the
-//! gate, so that containers do not wait for each other's slow calls.
+//! Links that stay are not touched, and a failure is rolled back. Namespaces are created and
+//! unmounted outside the data path's lock, so containers do not wait for each other's slow system
+//! calls.
 
 mod departed;
 mod inbound;
@@ -26,7 +25,7 @@ use crate::namespace::spare::Spare;
 use crate::node::Node;
 use crate::{DataPath, blocking};
 
-/// Wanted state of a standalone container.
+/// The desired network state of a standalone container.
 #[derive(Clone, Debug, Default)]
 pub struct Standalone {
     pub id: String,
@@ -37,10 +36,8 @@ pub struct Standalone {
 }
 
 impl DataPath {
-    /// Makes the container's namespace, or brings it to this state.
-    ///
-    /// # Errors
-    /// When an address or a port is taken, or the kernel refuses; then nothing has changed.
+    /// Creates the container's namespace, or brings it to this state. If an address or a port is
+    /// taken, or the kernel fails, nothing is changed.
     pub async fn attach_standalone(&self, wanted: Standalone) -> Result<LocalContainer, Fault> {
         check_id(&wanted.id).map_err(internal)?;
         let mut made = None;
@@ -58,7 +55,7 @@ impl DataPath {
         .await
     }
 
-    /// Takes a container off the networks for which `leaves` is true.
+    /// Disconnects a container from the networks for which `leaves` returns `true`.
     pub async fn part_standalone(
         &self,
         id: &str,
@@ -75,7 +72,7 @@ impl DataPath {
         self.with("disconnect the container", part).await.map_err(internal)
     }
 
-    /// Removes the namespace and all that leads to it. What is not there is no error.
+    /// Removes the namespace and everything that leads to it. It is not an error if it is missing.
     pub async fn detach_standalone(&self, id: &str) -> Result<(), Fault> {
         let Some(container) = self.container(id).filter(|one| one.standalone) else {
             return Ok(());
@@ -139,7 +136,7 @@ impl Node {
         connected?.settle(plan)
     }
 
-    /// Removes links before it lays others, which may have their names and addresses.
+    /// Removes links before creating others, which may reuse their names and addresses.
     fn reshape(&mut self, id: &str, after: &LocalContainer) -> io::Result<()> {
         let mut staying = self.planner.containers().get(id).cloned().unwrap_or_default();
         let stays = |end: &LocalLink| after.links.iter().any(|new| plan::is_same_link(end, new));
@@ -152,7 +149,7 @@ impl Node {
         self.turn(id, after, after)
     }
 
-    /// Returns the places where flows of datagrams still lead to the container.
+    /// Returns the addresses to which UDP flows may still lead.
     fn remove_standalone(&mut self, id: &str, container: &LocalContainer) -> io::Result<Places> {
         let has_flows = container.host_ports.iter().any(|port| port.protocol == PortProtocol::Udp);
         let flows = if has_flows { self.places_of(id) } else { Places::new() };

@@ -1,4 +1,5 @@
-//! The data path on hosts in network namespaces of their own, with the kernel's links and rules.
+//! Tests the data path against the real kernel, on hosts that are simulated with network
+//! namespaces.
 
 mod balancing;
 mod connections;

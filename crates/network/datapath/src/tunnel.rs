@@ -1,8 +1,7 @@
-//! This node's end of encrypted networks.
+//! Manages this node's WireGuard tunnel for encrypted networks: its devices, peers, keys and
+//! status.
 //!
-//! Owns: the tunnel's interface, its peers and keys, and its status.
-//! Does not know: how keys are exchanged between nodes.
-//! Invariant: a packet of an encrypted network leaves through the tunnel or not at all.
+//! A packet of an encrypted network leaves through the tunnel or not at all.
 
 pub(crate) mod encryption;
 pub(crate) mod interface;

@@ -1,9 +1,7 @@
-//! What servers have said, for as long as they allow.
+//! Caches the responses of upstream DNS servers.
 //!
-//! Owns: how long an answer may be kept, and giving it with the time that is left.
-//! Does not know: who asked whom; that is part of the key.
-//! Invariant: never more than its entries and bytes; an answer is never kept longer than the
-//! shortest of its records.
+//! The cache is bounded in entries and in bytes. A response is kept no longer than its shortest
+//! TTL, and is served with the remaining TTL.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
@@ -15,13 +13,13 @@ use crate::query::{
     HEADER_BYTES, Query, TYPE_OPT, TYPE_SOA, record_at, skip_name,
 };
 
-/// A question to a certain set of servers.
+/// Identifies a query to a particular set of servers.
 pub(crate) type CacheKey = Vec<u8>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
     entries: HashMap<CacheKey, Entry>,
-    /// The oldest first; every key once.
+    /// Every key once, oldest first.
     order: VecDeque<CacheKey>,
     bytes: usize,
 }
@@ -29,7 +27,7 @@ pub(crate) struct Cache {
 #[derive(Debug)]
 struct Entry {
     answer: Box<[u8]>,
-    /// Where the times are that count down.
+    /// The offsets of the TTL fields, which count down.
     ttls: Box<[u16]>,
     since: Instant,
     ttl_secs: u32,
@@ -50,7 +48,7 @@ pub(crate) fn key(servers: u64, query: &Query<'_>) -> CacheKey {
 }
 
 impl Cache {
-    /// Puts an answer with the id and the spelling of the asker into `out`.
+    /// Writes a cached response to `out`, with the ID and the letter case of `query`.
     pub(crate) fn find(
         &self,
         key: &CacheKey,
@@ -76,7 +74,7 @@ impl Cache {
         true
     }
 
-    /// Keeps an answer if it may be kept. Its question must be the one of the key.
+    /// Caches a response if that is allowed. Its question must match the key.
     pub(crate) fn insert(&mut self, key: CacheKey, answer: &[u8], now: Instant) {
         if answer.len() > ANSWER_BYTES_MAX {
             return;
@@ -102,7 +100,7 @@ impl Cache {
     }
 }
 
-/// For how many seconds an answer may be kept, and where its times are.
+/// Returns for how many seconds a response may be cached, and the offsets of its TTLs.
 fn lifetime(answer: &[u8]) -> Option<(u32, Vec<u16>)> {
     let header: &[u8; HEADER_BYTES] = answer.first_chunk()?;
     let word = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);
@@ -144,12 +142,12 @@ fn lifetime(answer: &[u8]) -> Option<(u32, Vec<u16>)> {
     (ttl > 0 && ttl < 1 << 31).then_some((ttl, ttls))
 }
 
-/// A few pages of names that an application uses; more only costs a question.
+/// Enough for the names that applications use. A miss only costs one query.
 const ENTRIES_MAX: usize = 4_096;
 const BYTES_MAX: usize = 2 * 1024 * 1024;
 const ANSWER_BYTES_MAX: usize = 4_096;
-/// More would make one answer slow to walk.
+/// More records would make serving a response slow.
 const RECORDS_MAX: usize = 512;
 const POSITIVE_SECS_MAX: u32 = Duration::from_secs(3_600).as_secs() as u32;
-/// A name that has just been made is seen soon.
+/// Short, so that a newly created name is seen soon.
 const NEGATIVE_SECS_MAX: u32 = 60;

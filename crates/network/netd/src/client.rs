@@ -1,7 +1,7 @@
-//! The daemon's way to netd.
+//! The daemon's client for netd.
 //!
-//! Owns: the calls, their answers and errors.
-//! Does not know: how netd is found, kept and told. Invariant: every call ends in bounded time.
+//! Each call goes to the supervisor task, which owns the connection, and finishes within a bounded
+//! time.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,21 +16,21 @@ use crate::keeper::{Answer, Call, Command, Keeper};
 use crate::part::Change;
 use crate::{Container, Scope, Tunnel, TunnelStatus};
 
-/// How netd is found and started.
+/// How to find and start netd.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// The run directory: one netd each.
+    /// The run directory. There is one netd per directory.
     pub dir: PathBuf,
     /// The program whose `main` calls [`crate::run_if_netd`].
     pub executable: PathBuf,
-    /// A netd that was started with another text is replaced.
+    /// Identifies the build. A netd that was started with another one is replaced.
     pub build: String,
     /// How long the replaced one goes on at most, unless [`Client::settled`] is called before.
     pub handover: Duration,
 }
 
 impl Options {
-    /// netd from this very program.
+    /// Runs netd from the current executable.
     #[must_use]
     pub fn new(dir: PathBuf, build: String) -> Self {
         let executable = PathBuf::from("/proc/self/exe");
@@ -38,14 +38,14 @@ impl Options {
     }
 }
 
-/// A call that netd did not carry out.
+/// Why netd did not carry out a call.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
     /// It cannot be started or reached; the next call tries again. Its reason stands in
     /// `netd.log` of the run directory.
     #[error("netd cannot be reached: {0}")]
     Unreachable(String),
-    /// It did not answer in time; it is started again meanwhile.
+    /// It did not respond in time, and is being restarted.
     #[error("netd does not answer")]
     Late,
     /// The container's namespace is gone, or the system is out of sockets.
@@ -56,7 +56,7 @@ pub enum ClientError {
     Stopped,
 }
 
-/// Where each container's resolver listens, on 127.0.0.11 inside its namespace.
+/// The port on 127.0.0.11 at which each container's resolver listens, inside its namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Ports {
     /// Counts the processes that have held them: after a change all ports are others.
@@ -64,17 +64,17 @@ pub struct Ports {
     pub by_container: BTreeMap<String, u16>,
 }
 
-/// Status that netd reports about itself.
+/// The status that netd reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
     pub pid: u32,
-    /// Of the last update of the cluster's network map.
+    /// The index of the last update of the cluster's network map.
     pub index: u64,
     pub counters: Counters,
     pub containers: Vec<(String, u16)>,
 }
 
-/// Talks to netd; clones talk to the same one.
+/// A handle to netd. Clones talk to the same process.
 #[derive(Clone, Debug)]
 pub struct Client {
     commands: mpsc::Sender<Command>,
@@ -82,10 +82,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Finds the netd of the run directory, or starts one.
-    ///
-    /// # Errors
-    /// When it cannot be started.
+    /// Connects to the netd of the run directory, or starts one.
     pub async fn connect_or_start(options: Options) -> Result<Self, ClientError> {
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         let (ports, watched) = watch::channel(Ports::default());
@@ -93,15 +90,13 @@ impl Client {
         Ok(Self { commands, ports: watched })
     }
 
-    /// Takes what the managers say: names follow from it. Returns when they are given.
-    ///
-    /// # Errors
-    /// As every call: see [`ClientError`].
+    /// Applies an update of the managers' network map, and returns once DNS reflects it.
     pub async fn update(&self, update: &NetworkMapUpdate) -> Result<(), ClientError> {
         self.update_scope(Scope::Cluster, update).await
     }
 
-    /// The same for networks of the node's own; the two do not replace each other's.
+    /// Like [`Self::update`], for the given source. Cluster and local networks never replace each
+    /// other's entries.
     pub async fn update_scope(
         &self,
         scope: Scope,
@@ -112,8 +107,8 @@ impl Client {
         self.call(Call::Update { scope, full, index, change }).await.map(drop)
     }
 
-    /// Serves a container, or changes how; gives the port on 127.0.0.11 in its namespace. It stays
-    /// the same until the namespace is another one, or netd is: see [`Client::ports`].
+    /// Starts or updates a container's resolver, and returns its port on 127.0.0.11. The port stays
+    /// the same until the namespace or netd is replaced: see [`Client::ports`].
     pub async fn serve(&self, container: Container) -> Result<u16, ClientError> {
         match self.call(Call::Serve(Box::new(container))).await? {
             Answer::Port(port) => Ok(port),
@@ -121,13 +116,13 @@ impl Client {
         }
     }
 
-    /// Closes a container's sockets. One that is not served is not an error.
+    /// Closes a container's sockets. It is not an error if it has none.
     pub async fn release(&self, id: &str) -> Result<(), ClientError> {
         self.call(Call::Release(id.to_owned())).await.map(drop)
     }
 
-    /// Keeps exactly these ports from the host's other programs; gives those that another one
-    /// has. Those are tried again each second, and told with the next call.
+    /// Reserves exactly these ports against the host's other processes, and returns those that are
+    /// taken. netd retries those every second, and the next call reports the result.
     pub async fn reserve(&self, bindings: &[PortBinding]) -> Result<Vec<PortBinding>, ClientError> {
         match self.call(Call::Reserve(bindings.iter().copied().collect())).await? {
             Answer::Missing(missing) => Ok(missing),
@@ -135,7 +130,7 @@ impl Client {
         }
     }
 
-    /// Carries what comes to exactly these ports of ::1 to 127.0.0.1.
+    /// Forwards exactly these ports from ::1 to 127.0.0.1.
     pub async fn forward_loopback6(
         &self,
         ports: &[(PortProtocol, u16)],
@@ -150,24 +145,18 @@ impl Client {
         self.ports.clone()
     }
 
-    /// Every container's rules lead to the ports of this epoch: a replaced netd may end.
+    /// Reports that all containers use the ports of this epoch, so a replaced netd may exit.
     pub async fn settled(&self, epoch: u64) -> Result<(), ClientError> {
         self.call(Call::Settled(epoch)).await.map(drop)
     }
 
-    /// Serves exactly these tunnels. Whether they work is told by [`Client::tunnels`]: those that
-    /// do not are tried until they do. netd goes on with them when this daemon ends.
-    ///
-    /// # Errors
-    /// As every call: see [`ClientError`].
+    /// Runs exactly these tunnels. A tunnel that fails is retried until it works, and
+    /// [`Client::tunnels`] reports its state. The tunnels keep running after this daemon exits.
     pub async fn set_tunnels(&self, tunnels: Vec<Tunnel>) -> Result<(), ClientError> {
         self.call(Call::Tunnels(tunnels)).await.map(drop)
     }
 
-    /// Returns the observed state of the tunnels that netd serves.
-    ///
-    /// # Errors
-    /// As every call: see [`ClientError`].
+    /// Returns the state of netd's tunnels.
     pub async fn tunnels(&self) -> Result<Vec<TunnelStatus>, ClientError> {
         match self.call(Call::TunnelsSeen).await? {
             Answer::Tunnels(tunnels) => Ok(tunnels),
@@ -182,7 +171,7 @@ impl Client {
         }
     }
 
-    /// Ends netd and removes what it kept. All further calls are refused.
+    /// Stops netd and removes its state. All later calls fail.
     pub async fn stop(&self) -> Result<(), ClientError> {
         self.call(Call::Stop).await.map(drop)
     }
@@ -199,5 +188,5 @@ impl Client {
 }
 
 const COMMANDS_MAX: usize = 64;
-/// A call may have to wait for a restart.
+/// A call may have to wait for netd to restart.
 const CALL_TIME: Duration = Duration::from_secs(30);

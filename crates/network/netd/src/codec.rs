@@ -1,23 +1,21 @@
-//! Numbers, texts and addresses as bytes.
+//! Encodes the little-endian numbers, strings and addresses of netd's protocol and state file.
 //!
-//! Owns: the primitive forms of the protocol and of the state file, little-endian.
-//! Does not know: what a message is.
-//! Invariant: a reader never takes more than there is, and allocates no more than it has read.
+//! The reader never reads past its input, and never allocates more than it has read.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-/// The bytes are not what they should be.
+/// The bytes are malformed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// The peer is another program, or the stream is out of step.
+    /// The peer is another program, or the stream is out of sync.
     #[error("the message ends early")]
     Short,
-    /// The same.
+    /// A string is not valid UTF-8.
     #[error("a text is not UTF-8")]
     Text,
-    /// The same.
+    /// A field has an impossible value.
     #[error("{0} has a value that it cannot have")]
     Value(&'static str),
 }
@@ -53,7 +51,7 @@ impl Writer {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// A length and the bytes.
+    /// Writes a length followed by the bytes.
     pub(crate) fn blob(&mut self, bytes: &[u8]) {
         self.u32(bytes.len() as u32);
         self.raw(bytes);
@@ -63,12 +61,12 @@ impl Writer {
         self.blob(text.as_bytes());
     }
 
-    /// Four flags in a byte.
+    /// Packs four flags into one byte.
     pub(crate) fn flags(&mut self, flags: [bool; 4]) {
         self.u8(flags.iter().rev().fold(0, |byte, flag| byte << 1 | u8::from(*flag)));
     }
 
-    /// Names: a number, then each with its length. What is too long for a name is left out.
+    /// Writes a count, and then each name with its length. Names that are too long are left out.
     pub(crate) fn texts<'t>(&mut self, texts: impl IntoIterator<Item = &'t String>) {
         let at = self.bytes.len();
         self.u16(0);
@@ -92,7 +90,7 @@ impl Writer {
         }
     }
 
-    /// Zero is no address, four bytes are IPv4 and sixteen IPv6.
+    /// Writes no bytes for `None`, four for IPv4 and sixteen for IPv6.
     pub(crate) fn address(&mut self, address: Option<IpAddr>) {
         match address {
             None => self.u8(0),
@@ -108,7 +106,7 @@ impl Writer {
     }
 }
 
-/// Takes from the front of a buffer.
+/// Reads from the front of a buffer.
 #[derive(Clone, Debug)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
@@ -173,7 +171,7 @@ impl<'a> Reader<'a> {
         Ok([0, 1, 2, 3].map(|bit| byte >> bit & 1 != 0))
     }
 
-    /// As [`Writer::texts`] writes them; all are read here, and given later.
+    /// Validates a list that [`Writer::texts`] wrote, and returns an iterator over it.
     pub(crate) fn texts(&mut self) -> Result<Texts<'a>, CodecError> {
         let count = self.u16()?;
         let begin = self.rest;
@@ -215,7 +213,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Names where they lie.
+/// Iterates over names without copying them.
 #[derive(Clone, Debug)]
 pub(crate) struct Texts<'a> {
     left: u16,

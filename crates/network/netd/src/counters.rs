@@ -1,7 +1,7 @@
-//! What has happened since netd began, as numbers.
+//! Counts netd's events since it started.
 //!
-//! Owns: the counters and their order in the protocol.
-//! Does not know: who reads them. Invariant: additions only, at the end.
+//! The protocol sends the counters in the order of their definition, so new ones may only be
+//! appended.
 
 use std::cell::Cell;
 
@@ -26,7 +26,7 @@ macro_rules! counters {
         }
 
         impl Counters {
-            /// Of an older netd the last ones are missing, of a newer one there are more.
+            /// An older netd sends fewer counters, and a newer one more.
             pub(crate) fn from_list(list: &[u64]) -> Self {
                 let mut list = list.iter().copied();
                 Self { $($name: list.next().unwrap_or(0),)* }
@@ -64,7 +64,6 @@ counters! {
     unreadable,
 }
 
-/// One more.
 pub(crate) fn count(counter: &Cell<u64>) {
     counter.set(counter.get().wrapping_add(1));
 }

@@ -1,14 +1,13 @@
-//! Many datagrams by one call of the kernel.
+//! Receives and sends many DNS datagrams per system call.
 //!
-//! Owns: the buffers that questions come to and answers leave from, shared by all containers.
-//! Does not know: what a question is. Invariant: nothing is allocated from one batch to the next.
+//! All containers share one set of buffers, so nothing is allocated from one batch to the next.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::RawFd;
 
 use nix::sys::socket::{MsgFlags, MultiHeaders, SockaddrIn, recvmmsg, sendmmsg};
 
-/// Questions of one container, and what is said to them.
+/// A batch of queries from one container, and their responses.
 #[derive(Debug)]
 pub(crate) struct Batch {
     incoming: MultiHeaders<SockaddrIn>,
@@ -39,8 +38,8 @@ impl Batch {
         }
     }
 
-    /// Takes what has come, at most [`BATCH_MAX`]; says whether there may be more. A longer
-    /// datagram is cut.
+    /// Receives up to [`BATCH_MAX`] datagrams, and returns whether more may be waiting. Oversized
+    /// ones are truncated.
     pub(crate) fn receive(&mut self, socket: RawFd) -> io::Result<bool> {
         self.received.clear();
         let mut slices = slices(&mut self.buffers);
@@ -54,7 +53,7 @@ impl Batch {
         Ok(self.received.len() == BATCH_MAX)
     }
 
-    /// Lets `each` answer what was taken, then sends all answers; gives how many could not be.
+    /// Calls `each` for every query, sends all responses, and returns how many could not be sent.
     pub(crate) fn answer(
         &mut self,
         socket: RawFd,
@@ -101,7 +100,7 @@ fn slices(buffers: &mut [[u8; QUESTION_BYTES_MAX]]) -> [[IoSliceMut<'_>; 1]; BAT
     })
 }
 
-/// A question with every option that is in use fits many times.
+/// Many times the size of a query with every option that is in use.
 pub(crate) const QUESTION_BYTES_MAX: usize = 4_096;
-/// Questions taken from one container before others have their turn.
+/// How many queries of one container are handled before the others get their turn.
 pub(crate) const BATCH_MAX: usize = 32;

@@ -1,16 +1,14 @@
-//! What two neighbours say of themselves, RFC 6891.
+//! Removes and adds EDNS records (RFC 6891) when a query is forwarded.
 //!
-//! Owns: taking it out of answers, and putting in our own.
-//! Does not know: who the neighbours are.
-//! Invariant: nothing of it goes further than one hop (RFC 6891, 6.1.1): sizes, cookies and where a
-//! client is are between the two that said them, and a kept answer has none.
+//! EDNS is hop by hop (RFC 6891, 6.1.1). Buffer sizes, cookies and client subnets are therefore
+//! never passed on, and never cached.
 
 use crate::query::{
     FLAG_AUTHENTIC_DATA, FLAG_CHECKING_DISABLED, FLAG_RECURSION_DESIRED, HEADER_BYTES, Query,
     TYPE_OPT, put_opt, record_at, skip_name,
 };
 
-/// The question as we ask a server, under a number of ours. One that is signed goes as it is.
+/// Builds the query for an upstream server, with a new ID. A signed query is passed on unchanged.
 pub(crate) fn to_server(query: &Query<'_>, id: u16) -> Vec<u8> {
     if query.is_signed {
         let mut bytes = query.bytes.to_vec();
@@ -28,7 +26,7 @@ pub(crate) fn to_server(query: &Query<'_>, id: u16) -> Vec<u8> {
     bytes
 }
 
-/// Ends a message with what we say of ourselves, to a client that has spoken so itself.
+/// Appends netd's own OPT record, if the client sent one.
 pub(crate) fn say(query: &Query<'_>, message: &mut Vec<u8>) {
     let Some(edns) = query.edns.filter(|_| !query.is_signed) else { return };
     let Some(count) = message.get(10..HEADER_BYTES).and_then(|rest| rest.first_chunk()) else {
@@ -39,8 +37,8 @@ pub(crate) fn say(query: &Query<'_>, message: &mut Vec<u8>) {
     put_opt(0, edns.dnssec, message);
 }
 
-/// Takes out what a server said of itself, with what follows it; answers the whole code, of which
-/// that record has the upper bits. `None`: the message makes no sense.
+/// Removes the server's OPT record and everything after it. Returns the full response code, whose
+/// upper bits are in that record, or `None` if the message is malformed.
 pub(crate) fn take_out(answer: &mut Vec<u8>) -> Option<u16> {
     let header: &[u8; HEADER_BYTES] = answer.first_chunk()?;
     let word = |at: usize| u16::from_be_bytes([header[at], header[at + 1]]);

@@ -1,9 +1,7 @@
-//! Questions that somebody else must answer.
+//! Forwards queries to a container's upstream DNS servers, one after the other.
 //!
-//! Owns: asking the servers of a container one after the other, and whether an answer fits.
-//! Does not know: names of ours.
-//! Invariant: there is always an answer, after a bounded time; a server's answer counts only when
-//! it has the number, port and question that were sent to it, all of them new for each question.
+//! The client always gets a response within a bounded time. A server's response is accepted only if
+//! its ID, port and question match, and the ID and port are new for each query.
 
 use std::cell::Cell;
 use std::hash::BuildHasher;
@@ -23,7 +21,7 @@ use crate::query::{Code, HEADER_BYTES, Query};
 use crate::site::{Permit, Shared, Site, Via};
 use crate::{Forward, Origin, Upstream, edns, search};
 
-/// The answer to a question that is well-formed.
+/// Returns the response to a well-formed query.
 pub(crate) async fn ask(shared: &Shared, site: &Site, question: Vec<u8>, via: Via) -> Vec<u8> {
     let mut out = Vec::new();
     let Ok(query) = Query::parse(&question) else { return out };
@@ -58,7 +56,7 @@ pub(crate) async fn ask(shared: &Shared, site: &Site, question: Vec<u8>, via: Vi
     answer
 }
 
-/// Looks for a name of one label in the container's domains.
+/// Looks for a single-label name in the container's search domains.
 async fn search(
     shared: &Shared,
     site: &Site,
@@ -79,7 +77,7 @@ async fn search(
     None
 }
 
-/// The first answer that is one. All servers together have until `limit`.
+/// Returns the first usable response. `limit` is the deadline for all servers together.
 async fn ask_servers(
     shared: &Shared,
     site: &Site,
@@ -173,7 +171,7 @@ async fn ask_server(
     }
 }
 
-/// A connected socket, of a stream one that is connecting; its port is chosen at random.
+/// Opens a socket on a random port, connected to the server. A stream may still be connecting.
 fn open(kind: SockType, server: SocketAddr) -> io::Result<OwnedFd> {
     let family = match server.ip() {
         IpAddr::V4(_) => AddressFamily::Inet,
@@ -187,7 +185,7 @@ fn open(kind: SockType, server: SocketAddr) -> io::Result<OwnedFd> {
     }
 }
 
-/// One datagram, in a buffer of its own size.
+/// Receives one datagram into a buffer of exactly its size.
 fn receive(socket: &UdpSocket) -> io::Result<Vec<u8>> {
     thread_local! {
         static BUFFER: Cell<Option<Box<[u8]>>> = const { Cell::new(None) };
@@ -198,7 +196,7 @@ fn receive(socket: &UdpSocket) -> io::Result<Vec<u8>> {
     received
 }
 
-/// It answers this very question.
+/// Returns `true` if the response belongs to this query.
 pub(crate) fn fits(answer: &[u8], id: u16, query: &Query<'_>) -> bool {
     let Some((header, body)) = answer.split_first_chunk::<HEADER_BYTES>() else { return false };
     let is_answer = header[..2] == id.to_be_bytes() && header[2] & 0x80 != 0;
@@ -211,7 +209,7 @@ pub(crate) fn fits(answer: &[u8], id: u16, query: &Query<'_>) -> bool {
     is_answer && (repeats || is_bare_failure)
 }
 
-/// A number that cannot be guessed from earlier ones: keyed hashes of a counter.
+/// Returns an unpredictable query ID, from a keyed hash of a counter.
 fn next_id(shared: &Shared) -> u16 {
     thread_local! {
         static COUNTER: Cell<u64> = const { Cell::new(0) };
@@ -221,13 +219,13 @@ fn next_id(shared: &Shared) -> u16 {
     shared.random.hash_one(counter) as u16
 }
 
-/// docker's, in all; each takes a socket and a few KiB.
+/// Docker's overall limit. Each forwarded query takes a socket and a few KiB.
 const FORWARDS_MAX: usize = 1_024;
-/// One container cannot take all.
+/// Keeps one container from using up the overall limit.
 const FORWARDS_OF_ONE_MAX: usize = 256;
 const SERVERS_MAX: usize = 3;
-/// For all servers of a question: the C library asks again, or elsewhere, after five seconds.
+/// Covers all servers of a query. The C library retries after five seconds.
 const QUESTION_TIME: Duration = Duration::from_millis(4_500);
-/// Then twice as long each time.
+/// The delay doubles with each retry.
 const RESEND_FIRST: Duration = Duration::from_millis(500);
 const DATAGRAM_BYTES_MAX: usize = 65_535;

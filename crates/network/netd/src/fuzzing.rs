@@ -1,7 +1,6 @@
-//! What netd reads, for tests that feed it anything.
+//! Entry points for fuzzing everything that netd parses.
 //!
-//! Owns: the ways in. Does not know: how inputs are made.
-//! Invariant: whatever the bytes are, nothing panics, and what is answered can be read.
+//! Whatever the input is, nothing may panic, and every response must be well-formed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,24 +20,24 @@ use crate::site::Via;
 use crate::tunnels::{Tunnel, TunnelPeer, TunnelPeerStatus, TunnelStatus, TunnelTraffic};
 use crate::{Container, Forward, Scope};
 
-/// DNS resolver for tests: its records, without the process around it.
+/// The DNS resolver without the process around it.
 #[derive(Debug, Default)]
 pub struct Resolver {
     records: Records,
     scratch: Scratch,
 }
 
-/// Result of a DNS question.
+/// The result of a DNS query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Answer(Vec<u8>),
-    /// Somebody else may know.
+    /// The query has to be forwarded.
     Foreign,
     Nothing,
 }
 
 impl Resolver {
-    /// Takes an update of the managers in.
+    /// Applies an update of the network map.
     pub fn apply(&mut self, update: &NetworkMapUpdate) {
         let network_map = &mut self.records.scopes[Scope::Cluster as usize];
         if update.full {
@@ -47,8 +46,7 @@ impl Resolver {
         assert_eq!(network_map.apply(Change::of(update)), 0, "what we write is read");
     }
 
-    /// Answers a DNS question of a container on `networks`, which came by a connection
-    /// (`by_stream`) or by a datagram.
+    /// Answers a query of a container on `networks`. `by_stream` selects TCP instead of UDP.
     pub fn ask(&mut self, networks: &[NetworkId], question: &[u8], by_stream: bool) -> Outcome {
         let mut out = Vec::new();
         let query = match Query::parse(question) {
@@ -71,7 +69,7 @@ impl Resolver {
     }
 }
 
-/// Bytes as a question of a container on these networks.
+/// Treats the bytes as a query of a container on these networks.
 pub fn query(bytes: &[u8], resolver: &mut Resolver, networks: &[NetworkId]) {
     for by_stream in [false, true] {
         if let Outcome::Answer(answer) = resolver.ask(networks, bytes, by_stream) {
@@ -80,7 +78,7 @@ pub fn query(bytes: &[u8], resolver: &mut Resolver, networks: &[NetworkId]) {
     }
 }
 
-/// Bytes as what a server says to the question `asked`.
+/// Treats the bytes as a server's response to the query `asked`.
 pub fn server_answer(bytes: &[u8], asked: &[u8]) {
     let Ok(query) = Query::parse(asked) else { return };
     let id = bytes.first_chunk().map_or(0, |id| u16::from_be_bytes(*id));
@@ -98,7 +96,7 @@ pub fn server_answer(bytes: &[u8], asked: &[u8]) {
     }
 }
 
-/// Bytes as what netd kept for its successor: a network map out of it makes the same again.
+/// Treats the bytes as netd's state file, and checks that its network map survives a round trip.
 pub fn journal(bytes: &[u8]) {
     let (mut decoder, mut network_map) = (Decoder::default(), NetworkMap::default());
     decoder.push(bytes);
@@ -120,7 +118,7 @@ pub fn journal(bytes: &[u8]) {
     assert_eq!(again.len(), network_map.len(), "what is kept is all of it");
 }
 
-/// Bytes as what a daemon says to netd, and netd to a daemon.
+/// Treats the bytes as frames in both directions between the daemon and netd.
 pub fn frames(bytes: &[u8]) {
     // In two pieces: a frame may be cut anywhere.
     let (first, second) = bytes.split_at(bytes.len() / 2);
@@ -143,7 +141,7 @@ pub fn frames(bytes: &[u8]) {
     }
 }
 
-/// Frames of every kind, a network map in them.
+/// Returns frames of every kind, including a network map.
 #[must_use]
 pub fn seeds(update: &NetworkMapUpdate) -> Vec<Vec<u8>> {
     let change = Change::of(update);

@@ -1,18 +1,20 @@
-//! An open table from hashes to numbers; a hash may have several.
+//! A hash table with open addressing that maps each hash to a list of numbers.
 //!
-//! Owns: the slots. Does not know: what the numbers stand for; whoever asks compares that itself.
-//! Invariant: numbers of one hash come out in the order in which they went in.
+//! It stores only hashes, so callers compare the actual keys themselves. Numbers with the same hash
+//! are returned in insertion order, which fixes the order of the results when several objects share
+//! a name. `hashbrown::HashTable` does not guarantee that order.
 
-/// Eight bytes a slot, at most seven of eight slots in use: what is looked at lies side by side.
+/// Uses eight bytes per slot, linear probing, and a load factor of at most 7/8.
 #[derive(Debug, Default)]
 pub(crate) struct Index {
-    /// The hash above, the number plus one below; zero is empty. A power of two, or none.
+    /// Each slot has the hash in its upper half and the number plus one in its lower half, so zero
+    /// means empty. The length is zero or a power of two.
     slots: Box<[u64]>,
     used: usize,
 }
 
 impl Index {
-    /// A pair that is there already is not added again. `number` is less than `u32::MAX`.
+    /// Does nothing if the pair is already present. `number` must be less than `u32::MAX`.
     pub(crate) fn insert(&mut self, hash: u32, number: u32) {
         if self.find(hash).any(|other| other == number) {
             return;
@@ -23,7 +25,7 @@ impl Index {
         self.put(u64::from(hash) << 32 | u64::from(number + 1));
     }
 
-    /// Nothing happens when it is not there.
+    /// Does nothing if the pair is not present.
     pub(crate) fn remove(&mut self, hash: u32, number: u32) {
         let entry = u64::from(hash) << 32 | u64::from(number + 1);
         let Some(mut hole) = self.places(hash).find(|at| self.slots[*at] == entry) else { return };
@@ -49,13 +51,13 @@ impl Index {
         }
     }
 
-    /// The numbers of a hash.
+    /// Returns the numbers of a hash, in insertion order.
     pub(crate) fn find(&self, hash: u32) -> impl Iterator<Item = u32> + Clone + '_ {
         let entries = self.places(hash).map(|at| self.slots[at]);
         entries.filter(move |entry| (entry >> 32) as u32 == hash).map(|entry| entry as u32 - 1)
     }
 
-    /// Slots from the home of a hash to the first that is empty.
+    /// Iterates from a hash's ideal slot up to the first empty one.
     fn places(&self, hash: u32) -> impl Iterator<Item = usize> + Clone + '_ {
         let mask = self.slots.len().wrapping_sub(1);
         (0..self.slots.len())

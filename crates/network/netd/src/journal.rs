@@ -1,9 +1,7 @@
-//! What netd was told, kept for its successor.
+//! Persists netd's requests in a state file, so that a restarted netd can replay them.
 //!
-//! Owns: the state file: requests in their own frames, replayed by whoever reads it.
-//! Does not know: what a request does.
-//! Invariant: a file is replaced as a whole or appended to by one write; what is torn at its end
-//! is not read.
+//! The file is either replaced as a whole or appended to with a single write. A torn frame at its
+//! end is ignored.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Read, Write};
@@ -16,7 +14,7 @@ use crate::proto::{Decoder, Frame};
 #[derive(Debug)]
 pub(crate) struct Journal {
     path: PathBuf,
-    /// `None` after an error: the next request writes the whole file.
+    /// `None` after an error, so that the next request rewrites the whole file.
     file: Option<File>,
     written: u64,
     appended: u64,
@@ -27,7 +25,7 @@ impl Journal {
         Self { path: dir.join(FILE), file: None, written: 0, appended: 0 }
     }
 
-    /// Gives all frames in order to `each`; what cannot be read ends it, without an error.
+    /// Passes all frames to `each` in order, and stops silently at the first unreadable one.
     pub(crate) async fn replay(&self, mut each: impl AsyncFnMut(Frame)) -> io::Result<()> {
         let mut file = match File::open(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -50,8 +48,8 @@ impl Journal {
         }
     }
 
-    /// The whole file should be written anew: there is none, or more has been appended than what
-    /// a new one would save.
+    /// Returns `true` if there is no file, or if enough has been appended to make compacting it
+    /// worthwhile.
     pub(crate) fn wants_all(&self) -> bool {
         self.file.is_none() || self.appended > self.written.max(APPENDED_BYTES_MIN)
     }

@@ -1,9 +1,8 @@
-//! The one task of a daemon that talks to netd.
+//! Supervises netd from inside the daemon: starts it, replaces one of another build, and restarts
+//! it if it hangs.
 //!
-//! Owns: finding or starting netd, replacing one of another build, and telling one that was
-//! started again everything that it was told before.
-//! Does not know: what answers to questions look like. Invariant: what a call was told is done is
-//! done again after every restart of netd, until it is taken back.
+//! This task owns the connection and remembers the desired state. After every restart it sends that
+//! state again, so a call that succeeded stays in effect until it is undone.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::io;
@@ -55,11 +54,11 @@ pub(crate) enum Answer {
     Status(Box<Status>),
 }
 
-/// Everything that netd was told.
+/// Everything that netd has been asked to do.
 #[derive(Debug, Default)]
 struct DesiredState {
     mirrors: [Mirror; 2],
-    /// A whole network map has come: before that, an earlier daemon's stands.
+    /// A full network map has arrived. Until then, netd keeps the one from an earlier daemon.
     is_whole: [bool; 2],
     index: [u64; 2],
     containers: BTreeMap<String, Container>,
@@ -69,18 +68,18 @@ struct DesiredState {
     tunnels: Option<Vec<Tunnel>>,
 }
 
-/// Request to netd that has no answer yet.
+/// A request that netd has not responded to yet.
 #[derive(Debug)]
 struct Waiting {
     what: What,
     done: Option<ReplySender>,
-    /// It is part of telling a new netd everything.
+    /// The request is part of sending the whole state to a new netd.
     is_refeed: bool,
 }
 
 #[derive(Debug)]
 enum What {
-    /// Any answer will do.
+    /// Any response completes it.
     Plain,
     Serve(String),
     Reserve(Vec<PortBinding>),
@@ -89,25 +88,25 @@ enum What {
     Stop,
 }
 
-/// The one task that talks to netd.
+/// The only task that talks to netd.
 pub(crate) struct Keeper {
     options: Options,
     commands: mpsc::Receiver<Command>,
     wanted: DesiredState,
-    /// Ports of the netd in use.
+    /// The resolver ports of the current netd.
     known: BTreeMap<String, u16>,
-    /// Taken back since the netd in use was asked what it serves.
+    /// The containers that were released since the current netd was asked what it serves.
     released: BTreeSet<String>,
     epoch: u64,
     pid: u32,
     ports: watch::Sender<Ports>,
     waiting: HashMap<u32, Waiting>,
     next_tag: u32,
-    /// Frames that are to be written, the first perhaps in part.
+    /// The frames that are waiting to be written. The first may be partly written.
     outbox: VecDeque<Vec<u8>>,
-    /// Answers that are still missing until a new netd knows everything.
+    /// How many responses are missing until a new netd has the whole state.
     refeeding: usize,
-    /// One of another build, until containers use the new one.
+    /// A netd of another build, which keeps running until the containers use the new one.
     old: Option<(Link, Instant)>,
     progress: Instant,
 }
@@ -123,7 +122,7 @@ enum Event {
 }
 
 impl Keeper {
-    /// Finds or starts netd, then keeps it until nobody calls any more.
+    /// Finds or starts netd, and supervises it until all clients are dropped.
     pub(crate) async fn begin(
         options: Options,
         commands: mpsc::Receiver<Command>,
@@ -320,7 +319,7 @@ impl Keeper {
         self.wait(tag, What::Plain, done, is_refeed);
     }
 
-    /// True when netd was stopped.
+    /// Returns `true` if netd has been stopped.
     fn take_reply(&mut self, tag: u32, reply: Reply) -> bool {
         let Some(mut waiting) = self.waiting.remove(&tag) else { return false };
         let result = match (&mut waiting.what, reply) {
@@ -381,7 +380,7 @@ impl Keeper {
         false
     }
 
-    /// Tells of the ports, once all of a new netd are known.
+    /// Publishes the resolver ports, once all ports of a new netd are known.
     fn publish(&self) {
         if self.refeeding > 0 {
             return;
@@ -395,7 +394,8 @@ impl Keeper {
         });
     }
 
-    /// Starts netd again until it works, and tells it everything. `None` when nobody wants it.
+    /// Restarts netd until that works, and sends it the whole state. Returns `None` if no client is
+    /// left.
     async fn reconnect(&mut self) -> Option<Link> {
         tracing::warn!("netd is gone and is started again");
         let unanswered = std::mem::take(&mut self.waiting);
@@ -444,8 +444,8 @@ impl Keeper {
         }
     }
 
-    /// Connects to the netd of the run directory, replaces one of another build, starts one when
-    /// there is none; then everything that is wanted stands in the outbox.
+    /// Connects to the run directory's netd, replacing one of another build or starting one if
+    /// necessary. The whole desired state is then in the outbox.
     async fn connect(&mut self) -> io::Result<Link> {
         let Options { dir, executable, build, handover } = self.options.clone();
         let found = Link::open(&dir).await;
@@ -511,7 +511,7 @@ impl Keeper {
     }
 }
 
-/// The asker may have gone.
+/// The caller may have stopped waiting.
 fn answer(done: Option<ReplySender>, result: Result<Answer, ClientError>) {
     if let Some(done) = done {
         let _ = done.send(result);
@@ -522,7 +522,8 @@ fn unreachable(error: &io::Error) -> ClientError {
     ClientError::Unreachable(base::chain(error).to_string())
 }
 
-/// Frames of 256 KiB at most; a whole network map is more and goes in at once.
+/// Each frame has at most 256 KiB. A full network map may exceed this limit, because it is queued
+/// at once.
 const OUTBOX_MAX: usize = 64;
 const WAITING_MAX: usize = 256;
 const PAUSE_MIN: Duration = Duration::from_millis(50);

@@ -1,8 +1,6 @@
-//! Starting netd.
+//! Starts the netd process, and waits until it accepts connections.
 //!
-//! Owns: the command, and waiting until it can be talked to.
-//! Does not know: what is said then.
-//! Invariant: netd is no part of the daemon's session and holds none of its descriptors.
+//! netd runs in its own session, and inherits none of the daemon's descriptors.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -15,12 +13,12 @@ use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// Name of the control socket in the run directory.
+/// The name of the control socket in the run directory.
 pub(crate) const SOCKET: &str = "netd.sock";
-/// Output of netd when it listens.
+/// What netd prints once it is listening.
 pub(crate) const READY: &[u8] = b"ready\n";
 
-/// Starts netd and returns when it listens.
+/// Starts netd, and returns once it is listening.
 pub(crate) async fn start(executable: &Path, dir: &Path, build: &str) -> io::Result<()> {
     let log = OpenOptions::new()
         .write(true)

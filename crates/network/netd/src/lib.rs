@@ -1,13 +1,12 @@
-//! What must outlive the daemon: names, reserved ports, the ::1 forwarder and tunnels of one node.
+//! netd, the process that keeps a node's networking working while the daemon restarts.
 //!
-//! Owns: the process `shoal netd`, the daemon's way to it, and what a container's `resolv.conf`
-//! says.
-//! Does not know: the daemon, the cluster's state, how packets are led to the resolver's port.
-//! Invariant: netd makes nothing up: it answers what a daemon last told it, and goes on doing so
-//! when no daemon is there.
+//! It runs the containers' DNS resolvers, reserves published ports, forwards ::1 to 127.0.0.1, and
+//! runs the WireGuard tunnels. It makes no decisions of its own: it serves whatever the daemon last
+//! told it, even while no daemon is running. The crate also has the daemon's client, and generates
+//! a container's `resolv.conf`.
 //!
-//! The daemon starts netd as `shoal netd DIRECTORY BUILD`. It listens on `netd.sock` in that
-//! directory and keeps what it was told in `netd.state`, so that its successor can go on.
+//! The daemon starts it as `shoal netd DIRECTORY BUILD`. It listens on `netd.sock` in that
+//! directory, and saves its state in `netd.state` so that a successor can take over.
 
 #[doc(hidden)]
 pub mod fuzzing;
@@ -49,56 +48,56 @@ pub use counters::Counters;
 pub use resolv::{RESOLVER, RESOLVER_PORT, direct_resolv_conf, resolv_conf, searched};
 pub use tunnels::{Tunnel, TunnelPeer, TunnelPeerStatus, TunnelStatus, TunnelTraffic};
 
-/// First argument that makes the binary netd.
+/// The first argument that makes the binary run as netd.
 pub const SUBCOMMAND: &str = "netd";
 
-/// A container whose questions are answered.
+/// A container whose DNS queries netd answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Container {
     /// Unique on the node.
     pub id: String,
-    /// Its network namespace; the sockets are opened inside.
+    /// Its network namespace, in which the sockets are opened.
     pub netns: PathBuf,
-    /// Where names are looked for, in this order.
+    /// The networks on which names are looked up, in this order.
     pub networks: Vec<NetworkId>,
-    /// Upstream DNS servers for names that are not ours, if any.
+    /// The upstream DNS servers for all other names, if any.
     pub forward: Forward,
-    /// Domains in which names of one label are looked for that are not ours.
+    /// The search domains for unknown single-label names.
     pub search: Vec<String>,
     /// Names on its networks, each with an alias that only this container sees.
     pub links: Vec<(String, String)>,
 }
 
-/// Forwarding of questions about names that are not ours to upstream DNS servers.
+/// Where queries for names outside the container's networks go.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Forward {
     /// Nobody: other names do not exist. For containers with internal networks only.
     None,
-    /// One after the other. Without any, other names cannot be resolved.
+    /// These servers, one after the other. If there are none, other names cannot be resolved.
     Servers(Vec<Upstream>),
 }
 
-/// A server that questions are passed on to.
+/// A DNS server that queries are forwarded to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Upstream {
     pub address: SocketAddr,
     pub from: Origin,
 }
 
-/// The network namespace that a question is passed on from.
+/// The network namespace from which a query is forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Origin {
     Container,
-    /// netd's own, for servers on the host's loopback.
+    /// netd's own, for servers on the host's loopback interface.
     Host,
 }
 
-/// Source of the network map entries of a network.
+/// Where a network's entries in the network map come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// The managers.
     Cluster = 0,
-    /// The node itself, for its own networks.
+    /// The node itself, for its local networks.
     Node = 1,
 }
 
@@ -110,10 +109,8 @@ impl Scope {
     }
 }
 
-/// Becomes netd when the arguments say so, and then never returns.
-///
-/// Call this early in `main`, before any thread or runtime exists. With any other first argument
-/// it does nothing.
+/// Runs as netd, and never returns, if the first argument is [`SUBCOMMAND`]. Call this early in
+/// `main`, before any thread or runtime exists.
 pub fn run_if_netd() {
     let mut args = std::env::args_os().skip(1);
     if args.next().is_some_and(|first| first == SUBCOMMAND) {
@@ -121,7 +118,7 @@ pub fn run_if_netd() {
     }
 }
 
-/// Runs netd for the directory and build that `args` name; ends the process.
+/// Runs netd for the directory and build in `args`, and exits the process.
 pub fn main(args: &[OsString]) -> ! {
     let [dir, build] = args else {
         eprintln!("shoal netd: exactly two arguments, a directory and a build, are expected");
@@ -138,5 +135,5 @@ pub fn main(args: &[OsString]) -> ! {
 }
 
 const EXIT_FAILED: i32 = 1;
-/// As docker's for a wrong use of the command.
+/// Docker's exit code for a usage error.
 const EXIT_USAGE: i32 = 125;

@@ -1,8 +1,7 @@
-//! One connection to netd.
+//! One connection from the daemon to netd.
 //!
-//! Owns: opening it, reading replies, and ending the process at the other end.
-//! Does not know: what is asked and why.
-//! Invariant: the process that is ended is the one at the other end of an open connection.
+//! netd is only ever killed through an open connection, which guarantees that its PID has not been
+//! reused.
 
 use std::io;
 use std::path::Path;
@@ -18,7 +17,7 @@ use tokio::time::timeout;
 use crate::launch::SOCKET;
 use crate::proto::{Decoder, READ_BYTES, Reply, Request};
 
-/// A connection: the half that is written to, and what the other half says.
+/// The write half of a connection, and the replies from its read half.
 pub(crate) struct Link {
     pub(crate) writer: OwnedWriteHalf,
     pub(crate) replies: mpsc::Receiver<(u32, Reply)>,
@@ -33,7 +32,7 @@ impl Drop for Link {
 }
 
 impl Link {
-    /// Connects, and gives what netd calls itself.
+    /// Connects, and returns the build that netd reports.
     pub(crate) async fn open(dir: &Path) -> io::Result<(Self, String)> {
         let stream = UnixStream::connect(dir.join(SOCKET)).await?;
         let pid = stream.peer_cred()?.pid();
@@ -53,7 +52,7 @@ impl Link {
         }
     }
 
-    /// Asks one thing of a netd that is to end, and waits a little for the answer.
+    /// Sends one request to a netd that is being replaced, and waits briefly for the reply.
     pub(crate) async fn ask(&mut self, request: &Request) {
         let asked = async {
             self.writer.write_all(&request.encode(LAST_TAG)).await.ok()?;
@@ -65,7 +64,7 @@ impl Link {
         }
     }
 
-    /// Ends the process at the other end, which is there as long as the connection is.
+    /// Kills the process at the other end, which exists as long as the connection is open.
     pub(crate) fn kill(&self) {
         if let Some(pid) = self.pid {
             let pid = nix::unistd::Pid::from_raw(pid);
@@ -75,7 +74,7 @@ impl Link {
     }
 }
 
-/// Reads replies until the connection ends.
+/// Reads replies until the connection closes.
 async fn listen(mut read: OwnedReadHalf, replies: mpsc::Sender<(u32, Reply)>) {
     let (mut decoder, mut buffer) = (Decoder::default(), vec![0; READ_BYTES]);
     while let Ok(length @ 1..) = read.read(&mut buffer).await {
@@ -102,7 +101,7 @@ async fn listen(mut read: OwnedReadHalf, replies: mpsc::Sender<(u32, Reply)>) {
 }
 
 const REPLIES_MAX: usize = 1_024;
-/// Without any answer for so long netd hangs.
+/// If netd sends no reply for this long, it is considered hung.
 pub(crate) const ANSWER_TIME: Duration = Duration::from_secs(10);
 const OLD_TIME: Duration = Duration::from_secs(2);
 const LAST_TAG: u32 = u32::MAX;

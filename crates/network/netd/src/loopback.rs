@@ -1,10 +1,7 @@
-//! What comes to a published port at ::1.
+//! Forwards connections and datagrams from a published port on ::1 to the same port on 127.0.0.1.
 //!
-//! Owns: carrying connections and datagrams from ::1 to the same port of 127.0.0.1, because the
-//! kernel leads nothing from ::1 out of the host.
-//! Does not know: where 127.0.0.1 leads.
-//! Invariant: connections and senders are bounded; what is meant for another address of the host
-//! is not taken.
+//! This needs a proxy because the kernel never routes packets from ::1 off the host. The number of
+//! connections and senders is bounded, and traffic for the host's other addresses is not accepted.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -28,17 +25,17 @@ use crate::counters::count;
 use crate::proto::LOOPBACK6_ADDRESS;
 use crate::site::Shared;
 
-/// One port that is forwarded.
+/// One forwarded port.
 #[derive(Debug)]
 pub(crate) struct Forwarder {
     task: JoinHandle<()>,
-    /// To be put back into a state in which nothing is taken any more.
+    /// Kept so that it can be made to stop listening.
     socket: OwnedFd,
     protocol: PortProtocol,
 }
 
 impl Forwarder {
-    /// Begins with a socket that is bound.
+    /// Starts forwarding from a bound socket.
     pub(crate) fn begin(
         shared: &Rc<Shared>,
         protocol: PortProtocol,
@@ -64,7 +61,7 @@ impl Forwarder {
         Ok(Self { task, socket, protocol })
     }
 
-    /// Ends, and returns when the socket is merely bound again.
+    /// Stops, and returns once the socket is bound but no longer listening.
     pub(crate) async fn end(self) {
         self.task.abort();
         // It was aborted, which is what this waits for.
@@ -81,11 +78,11 @@ impl Forwarder {
 }
 
 thread_local! {
-    /// Connections and senders of all ports.
+    /// The connections and senders of all ports.
     static UNDER_WAY: Cell<usize> = const { Cell::new(0) };
 }
 
-/// A place among all; counted when there is none.
+/// A share of the overall limit. A failure to get one is counted.
 struct ConnectionPermit;
 
 impl ConnectionPermit {
@@ -133,7 +130,7 @@ async fn carry_streams(shared: Rc<Shared>, listener: TcpListener, port: u16) {
     }
 }
 
-/// The peer learns that nobody is there, as from a port without a listener.
+/// Resets the connection, as a port without a listener would.
 fn reset(stream: &TcpStream) {
     let linger = nix::libc::linger { l_onoff: 1, l_linger: 0 };
     let _ = setsockopt(stream, sockopt::Linger, &linger);
@@ -187,7 +184,7 @@ async fn onward_socket(port: u16) -> io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// Carries answers back until none has come for a while.
+/// Forwards replies until none has arrived for a while.
 async fn answer(socket: Rc<UdpSocket>, onward: Rc<UdpSocket>, to: SocketAddr) {
     let mut buffer = Vec::new();
     while let Ok(Ok(())) = timeout(SENDER_TIME, onward.readable()).await {
@@ -202,7 +199,7 @@ async fn answer(socket: Rc<UdpSocket>, onward: Rc<UdpSocket>, to: SocketAddr) {
     }
 }
 
-/// One datagram: its length, who sent it, and to which address.
+/// Receives one datagram, and returns its length, source and destination.
 fn receive(
     socket: &UdpSocket,
     buffer: &mut [u8],
@@ -228,7 +225,7 @@ const BACKLOG: i32 = 128;
 /// Each takes two sockets and 16 KiB.
 const CARRIED_MAX: usize = 1_024;
 const CONNECT_TIME: Duration = Duration::from_secs(10);
-/// As the kernel's own memory of a UDP exchange.
+/// The same as the kernel's timeout for a UDP flow.
 const SENDER_TIME: Duration = Duration::from_secs(60);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const RECEIVE_BYTES: usize = 256 * 1024;

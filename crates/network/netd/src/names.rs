@@ -1,10 +1,7 @@
-//! What every name and address of a network stands for.
+//! Indexes the network map for DNS lookups by name and by address.
 //!
-//! Owns: the parts of a network map, and the tables that questions are looked up in.
-//! Does not know: DNS messages, containers, sockets.
-//! Invariant: the tables say what the parts say, no more: a part that is gone leaves no name.
-//!
-//! The tables hold numbers of parts; whether one is meant is read from the part itself.
+//! The indexes hold only the numbers of parts, and each match is confirmed against the part itself.
+//! Removing a part removes all of its names.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -20,9 +17,9 @@ use crate::part::{
     pieces,
 };
 
-/// Seconds for which an answer with virtual addresses may be kept.
+/// The TTL of a response with virtual IPs.
 pub(crate) const VIRTUAL_TTL_SECS: u32 = 30;
-/// Seconds for which an answer with addresses of tasks may be kept.
+/// The TTL of a response with the addresses of tasks.
 pub(crate) const TASK_TTL_SECS: u32 = 1;
 
 /// All networks of one network map.
@@ -31,11 +28,11 @@ pub(crate) struct NetworkMap {
     networks: HashMap<NetworkId, Names>,
 }
 
-/// The names of one network.
+/// The DNS names of one network.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
     own: Option<Own>,
-    /// By their numbers; empty: the number is free.
+    /// The parts by number. An empty one marks a free number.
     parts: Vec<Box<[u8]>>,
     free: Vec<u32>,
     hashing: RandomState,
@@ -45,26 +42,25 @@ pub(crate) struct Names {
     services: HashMap<ServiceId, BalancedService>,
 }
 
-/// Record of the network itself: its name and subnets.
+/// The network's own name and subnets.
 #[derive(Debug)]
 struct Own {
     part: Box<[u8]>,
     name: String,
-    /// The name as a key.
+    /// The name in key form.
     suffix: Box<[u8]>,
     subnets: Vec<IpNet>,
 }
 
-/// A service, and who serves it.
+/// A service and the endpoints that serve it.
 #[derive(Debug, Default)]
 struct BalancedService {
-    /// Its own part; endpoints may be there before it.
+    /// The service's own part, which may arrive after its endpoints.
     part: Option<u32>,
     serving: Vec<u32>,
 }
 
-/// Record that a name refers to: the number of a part, and whether the service, its tasks or the
-/// endpoint is meant.
+/// What a name refers to: a service, its tasks or one endpoint, by the number of its part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Target {
     Service(u32),
@@ -77,11 +73,11 @@ enum Target {
 pub(crate) struct NameMatch<'a> {
     network: &'a Names,
     name: NameLookup<'a>,
-    /// Rest of the name after the prefix `tasks.`
+    /// The rest of the name after the prefix `tasks.`.
     tasks_of: Option<NameLookup<'a>>,
 }
 
-/// A name that is looked for, and its hash.
+/// A name to look up, and its hash.
 #[derive(Clone, Copy, Debug)]
 struct NameLookup<'a> {
     key: &'a [u8],
@@ -92,26 +88,26 @@ struct NameLookup<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Location {
     pub(crate) port: u16,
-    /// Without a dot at the end; empty: the name that was asked for.
+    /// Without a trailing dot. If it is empty, the queried name is meant.
     pub(crate) host: String,
     pub(crate) addresses: Vec<IpAddr>,
     pub(crate) ttl: u32,
 }
 
-/// Result of a reverse lookup of an address on a container's networks.
+/// The result of looking up an address on a container's networks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reverse {
     Named {
         name: String,
         ttl: u32,
     },
-    /// It lies in one of its subnets and nobody has it.
+    /// The address is in one of the subnets, but is not assigned.
     Unused,
     Foreign,
 }
 
 impl NetworkMap {
-    /// Takes a change in. A part that cannot be read is left out and counted.
+    /// Applies a change. An unreadable part is skipped and counted.
     pub(crate) fn apply(&mut self, change: Change) -> usize {
         for key in &change.removed {
             self.remove(key);
@@ -119,7 +115,7 @@ impl NetworkMap {
         change.parts.into_iter().map(|(network, part)| self.put(network, part)).sum()
     }
 
-    /// The same, of one piece.
+    /// Applies one chunk of a change.
     pub(crate) fn take_piece(&mut self, piece: &[u8]) -> Result<usize, CodecError> {
         let mut unreadable = 0;
         for item in items(piece) {
@@ -131,12 +127,12 @@ impl NetworkMap {
         Ok(unreadable)
     }
 
-    /// Parts, of all networks.
+    /// Returns the number of parts in all networks.
     pub(crate) fn len(&self) -> usize {
         self.networks.values().map(Names::len).sum()
     }
 
-    /// All of it in pieces that make the same again; at least one.
+    /// Encodes the whole map in at least one chunk.
     pub(crate) fn pieces(&self, bytes_max: usize) -> impl Iterator<Item = Vec<u8>> + '_ {
         let parts = self.networks.iter().flat_map(|(id, names)| {
             let own = names.own.iter().map(|own| &own.part);
@@ -146,12 +142,12 @@ impl NetworkMap {
         pieces(parts, bytes_max)
     }
 
-    /// The names of a network; `None` for one that no part is on.
+    /// Returns `None` for a network that has no parts.
     pub(crate) fn network(&self, id: NetworkId) -> Option<&Names> {
         self.networks.get(&id)
     }
 
-    /// How many could not be read: none or one.
+    /// Returns the number of unreadable parts, which is zero or one.
     fn put(&mut self, network: NetworkId, part: Box<[u8]>) -> usize {
         let names = match Part::read(&part) {
             Ok(Some(_)) => self.networks.entry(network).or_default(),
@@ -182,7 +178,7 @@ impl Names {
         self.parts.len() - self.free.len() + usize::from(self.own.is_some())
     }
 
-    /// Takes in a part that can be read, in the place of the one with its key.
+    /// Adds a readable part, replacing the one with the same key.
     fn put(&mut self, bytes: Box<[u8]>) {
         let Ok(Some(part)) = Part::read(&bytes) else { return };
         if let Part::Network(part) = part {
@@ -297,7 +293,7 @@ impl Names {
         found.targets().next().is_some().then_some(found)
     }
 
-    /// The part of `key` before this network's name, when it ends with it.
+    /// Strips this network's name from the end of `key`.
     pub(crate) fn prefix_of<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
         let suffix = self.own.as_ref().map_or(&[][..], |own| &own.suffix);
         if suffix.is_empty() || !key.ends_with(suffix) {
@@ -337,7 +333,7 @@ impl Names {
         if subnets.any(|net| net.contains(&address)) { Reverse::Unused } else { Reverse::Foreign }
     }
 
-    /// Parts of that name, in the order in which they came.
+    /// Returns the parts with this name, in the order in which they were added.
     fn named<'a>(&'a self, name: NameLookup<'a>) -> impl Iterator<Item = (u32, Part<'a>)> + 'a {
         self.by_name.find(name.hash).filter_map(move |number| {
             let part = self.part(number)?;
@@ -372,7 +368,7 @@ impl Names {
         }
     }
 
-    /// `None` when it cannot be a name in a question.
+    /// Returns `None` if the name cannot appear in a query.
     fn hash_name(&self, name: &str) -> Option<u32> {
         let mut key = [0; NAME_BYTES_MAX];
         key_into(name, &mut key).map(|length| self.hash(&key[..length]))
@@ -391,7 +387,7 @@ impl<'a> NameMatch<'a> {
         own.chain(services.map(|(number, _)| Target::Tasks(number)))
     }
 
-    /// Adds all addresses, of both families, and says for how many seconds they may be kept.
+    /// Adds all addresses of both families, and returns their TTL in seconds.
     pub(crate) fn addresses(&self, into: &mut Vec<IpAddr>) -> u32 {
         let mut ttl = VIRTUAL_TTL_SECS;
         let mut is_service = false;
@@ -424,7 +420,7 @@ impl<'a> NameMatch<'a> {
         TASK_TTL_SECS
     }
 
-    /// Where a port of that name and protocol is served, for each service of this name.
+    /// Returns where each service with this name serves the port with this name and protocol.
     pub(crate) fn locations(&self, port: &str, protocol: &str) -> Vec<Location> {
         let mut all = Vec::new();
         for target in self.targets() {
@@ -453,7 +449,8 @@ impl<'a> NameMatch<'a> {
 }
 
 impl Names {
-    /// Of a service's part; says for how many seconds they may be kept.
+    /// Adds a service's virtual IPs or the addresses of its tasks, and returns their TTL in
+    /// seconds.
     fn virtual_or_serving(&self, number: u32, of_tasks: bool, into: &mut Vec<IpAddr>) -> u32 {
         let Some(Part::Service(service)) = self.part(number) else { return VIRTUAL_TTL_SECS };
         if of_tasks || service.mode == EndpointMode::Dnsrr {
@@ -467,7 +464,7 @@ impl Names {
         VIRTUAL_TTL_SECS
     }
 
-    /// The endpoints that serve the service of a part.
+    /// Returns the endpoints that serve a service.
     fn serving(&self, number: u32) -> &[u32] {
         let bytes = self.parts.get(number as usize).map_or(&[][..], |part| part);
         let id = bytes.get(1..17).and_then(ServiceId::from_bytes);
@@ -476,14 +473,14 @@ impl Names {
     }
 }
 
-/// The form in which names are looked up: as in a question, labels with their lengths, in lower
-/// case, without the empty label at the end. `None` when it cannot be a name.
+/// Converts a name to its lookup key: lower-case labels with length prefixes, as in a query, but
+/// without the empty root label. Returns `None` for an invalid name.
 pub(crate) fn key_of(name: &str) -> Option<Box<[u8]>> {
     let mut key = [0; NAME_BYTES_MAX];
     key_into(name, &mut key).map(|length| key[..length].into())
 }
 
-/// Gives the length of the key.
+/// Writes the key, and returns its length.
 fn key_into(name: &str, key: &mut [u8; NAME_BYTES_MAX]) -> Option<usize> {
     let mut at = 0;
     for label in name.trim_end_matches('.').split('.') {
@@ -499,13 +496,13 @@ fn key_into(name: &str, key: &mut [u8; NAME_BYTES_MAX]) -> Option<usize> {
     Some(at)
 }
 
-/// A name has that key.
+/// Returns `true` if the name has this key.
 pub(crate) fn is_named(name: &str, key: &[u8]) -> bool {
     let mut own = [0; NAME_BYTES_MAX];
     key_into(name, &mut own).is_some_and(|length| own[..length] == *key)
 }
 
-/// Bytes of the longest name in a message, with the empty label at the end (RFC 1035, 3.1).
+/// The length of the longest name in a message, including the root label (RFC 1035, 3.1).
 pub(crate) const NAME_BYTES_MAX: usize = 255;
-/// The label before the name of a service that stands for its tasks.
+/// The label that selects a service's tasks instead of its virtual IP.
 const TASKS: &[u8] = b"\x05tasks";

@@ -1,12 +1,9 @@
-//! Parts of the network map as bytes, and the network map as a table of them.
+//! Encodes the parts of the network map that DNS needs: networks, services and endpoints.
 //!
-//! Owns: which parts a resolver needs, their encoding, and the mirror that a daemon keeps.
-//! Does not know: how names follow from parts.
-//! Invariant: additions only: a field is read when it is there, a kind that is not known is kept
-//! out. A network that is removed takes its parts along.
+//! A part is its kind, its object's ID and a body. Parts are stored in this form and read in place,
+//! so 100,000 of them stay small and a lookup copies nothing. Removing a network removes its parts.
 //!
-//! A part is its kind, the identity of its object on the network, and a body. It is kept as these
-//! bytes and read where it lies: 100,000 of them are small, and a name is found without a copy.
+//! The format may only grow: a field is read if it is present, and an unknown kind is skipped.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -19,14 +16,14 @@ use types::{
 
 use crate::codec::{CodecError, Reader, Texts, Writer};
 
-/// Record that the resolver keeps of a network.
+/// What the resolver stores about a network.
 #[derive(Clone, Debug)]
 pub(crate) struct Network<'a> {
     pub(crate) name: &'a str,
     pub(crate) subnets: Vec<IpNet>,
 }
 
-/// Record that the resolver keeps of a service.
+/// What the resolver stores about a service.
 #[derive(Clone, Debug)]
 pub(crate) struct Service<'a> {
     pub(crate) mode: EndpointMode,
@@ -44,7 +41,7 @@ pub(crate) struct Port<'a> {
     pub(crate) target: u16,
 }
 
-/// Record that the resolver keeps of a task on one network.
+/// What the resolver stores about a task on one network.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoint<'a> {
     pub(crate) service: Option<ServiceId>,
@@ -62,14 +59,14 @@ pub(crate) enum Part<'a> {
     Endpoint(Endpoint<'a>),
 }
 
-/// Which part it is; those of a network stand together, the network itself first.
+/// Identifies a part. The parts of a network sort together, with the network itself first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PartKey {
     pub(crate) network: NetworkId,
     pub(crate) object: ObjectKey,
 }
 
-/// Which part of a network it is: the first bytes of the part.
+/// Identifies a part within its network. These are the part's first bytes.
 pub(crate) type ObjectKey = [u8; KEY_BYTES];
 
 impl PartKey {
@@ -85,7 +82,7 @@ impl PartKey {
         Self { network, object: object_key(ENDPOINT, task.to_bytes()) }
     }
 
-    /// Of a part; `None` for one that is too short to be any.
+    /// Returns `None` if the part is too short to be valid.
     pub(crate) fn of(network: NetworkId, part: &[u8]) -> Option<Self> {
         part.first_chunk().map(|object| Self { network, object: *object })
     }
@@ -101,14 +98,14 @@ fn object_key(kind: u8, object: [u8; 16]) -> ObjectKey {
     key
 }
 
-/// One step from a network map to the next: removals first.
+/// The difference between two network maps. Removals are applied first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Change {
     pub(crate) removed: Vec<PartKey>,
     pub(crate) parts: Vec<(NetworkId, Box<[u8]>)>,
 }
 
-/// One step of a piece.
+/// One entry of a chunk.
 pub(crate) enum Item<'a> {
     Removed(PartKey),
     Part(NetworkId, &'a [u8]),
@@ -129,14 +126,15 @@ impl Change {
         change
     }
 
-    /// Pieces of at most `bytes_max` (or one part), each the payload of a frame; at least one.
+    /// Encodes the change in at least one chunk. Each is a frame's payload, and exceeds `bytes_max`
+    /// only if it is a single part.
     pub(crate) fn pieces(&self, bytes_max: usize) -> impl Iterator<Item = Vec<u8>> + '_ {
         let removed = self.removed.iter().map(|key| Item::Removed(*key));
         let parts = self.parts.iter().map(|(network, part)| Item::Part(*network, part));
         pieces(removed.chain(parts), bytes_max)
     }
 
-    /// Adds what one piece says.
+    /// Adds the entries of one chunk.
     pub(crate) fn take_piece(&mut self, piece: &[u8]) -> Result<(), CodecError> {
         for item in items(piece) {
             match item? {
@@ -148,7 +146,7 @@ impl Change {
     }
 }
 
-/// The steps of a piece, until one cannot be read.
+/// Iterates over the entries of a chunk, up to the first unreadable one.
 pub(crate) fn items(piece: &[u8]) -> impl Iterator<Item = Result<Item<'_>, CodecError>> {
     let mut reader = Reader::new(piece);
     let mut is_over = false;
@@ -217,7 +215,7 @@ impl Item<'_> {
     }
 }
 
-/// All parts of a network map.
+/// The daemon's copy of all parts of a network map.
 #[derive(Debug, Default)]
 pub(crate) struct Mirror {
     parts: BTreeMap<PartKey, Box<[u8]>>,
@@ -237,7 +235,7 @@ impl Mirror {
             .extend(parts.filter_map(|(network, part)| Some((PartKey::of(network, &part)?, part))));
     }
 
-    /// The whole network map in pieces, as [`Change::pieces`]; at least one.
+    /// Encodes the whole map like [`Change::pieces`].
     pub(crate) fn pieces(&self, bytes_max: usize) -> impl Iterator<Item = Vec<u8>> + '_ {
         pieces(self.parts.iter().map(|(key, part)| Item::Part(key.network, part)), bytes_max)
     }
@@ -294,7 +292,7 @@ fn addresses(w: &mut Writer, v4: Option<Ipv4Addr>, v6: Option<Ipv6Addr>) {
 }
 
 impl<'a> Part<'a> {
-    /// `None` for a kind of a later version.
+    /// Returns `None` for a kind from a later version.
     pub(crate) fn read(bytes: &'a [u8]) -> Result<Option<Self>, CodecError> {
         let mut r = Reader::new(bytes);
         let [kind, object @ ..]: ObjectKey = r.array()?;
@@ -352,7 +350,7 @@ impl<'a> Endpoint<'a> {
         Ok(Self { service, serving, v4, v6, names: r.texts()? })
     }
 
-    /// First of its names.
+    /// Returns the first of its names.
     pub(crate) fn name(&self) -> &'a str {
         self.names.clone().next().unwrap_or_default()
     }
@@ -368,21 +366,21 @@ fn read_addresses(
     Ok((v4, v6))
 }
 
-/// The addresses of an endpoint's part, without a look at its names.
+/// Reads an endpoint's addresses without parsing its names.
 pub(crate) fn endpoint_addresses(part: &[u8]) -> (Option<Ipv4Addr>, Option<Ipv6Addr>) {
     let mut r = Reader::new(part.get(KEY_BYTES..).unwrap_or_default());
     let Ok([_, has_v4, has_v6, _]) = r.flags() else { return (None, None) };
     read_addresses(&mut r, has_v4, has_v6).unwrap_or((None, None))
 }
 
-/// `None` for a protocol of a later version.
+/// Returns `None` for a protocol from a later version.
 fn read_port<'a>(r: &mut Reader<'a>) -> Result<Option<Port<'a>>, CodecError> {
     let (name, protocol, target) = (r.str()?, r.u8()?, r.u16()?);
     let protocol = PortProtocol::from_number(i32::from(protocol));
     Ok(protocol.map(|protocol| Port { name, protocol, target }))
 }
 
-/// Both families, IPv4 first.
+/// Iterates over both addresses, IPv4 first.
 pub(crate) fn both(v4: Option<Ipv4Addr>, v6: Option<Ipv6Addr>) -> impl Iterator<Item = IpAddr> {
     v4.map(IpAddr::V4).into_iter().chain(v6.map(IpAddr::V6))
 }
@@ -397,5 +395,5 @@ const ENDPOINT: u8 = 3;
 
 /// Kind and object.
 const KEY_BYTES: usize = 17;
-/// Without names: key, flags, addresses, service, and the number of names.
+/// The size without names: key, flags, addresses, service and name count.
 const ENDPOINT_BYTES_MAX: usize = KEY_BYTES + 1 + 4 + 16 + 16 + 2;

@@ -1,12 +1,12 @@
-//! Frames between a daemon and netd.
+//! Encodes and decodes the frames that the daemon and netd exchange.
 //!
-//! Owns: the bytes of version 1. A frame is `length: u32`, `version: u8`, `kind: u8`, `tag: u32`,
-//! then the payload; numbers are little-endian, `length` counts everything after itself. A request
-//! carries a tag, and what answers it carries the same.
-//! Does not know: sockets.
-//! Invariant: additions only. A reader skips kinds that it does not know and ignores what follows
-//! the fields that it knows: netd outlives the daemon that started it, and after a downgrade an
-//! old daemon meets a new netd.
+//! A frame is `length: u32`, `version: u8`, `kind: u8`, `tag: u32` and a payload. Numbers are
+//! little-endian, and `length` counts everything after itself. A reply carries the tag of its
+//! request.
+//!
+//! netd outlives the daemon that started it, so old and new versions talk to each other in both
+//! directions. The protocol may therefore only grow: a reader skips unknown kinds, and ignores
+//! whatever follows the fields that it knows.
 
 use std::net::{Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -21,14 +21,14 @@ use crate::{Container, Forward, Origin, Scope, Tunnel, TunnelStatus, Upstream};
 
 /// Version written into every frame.
 pub const VERSION: u8 = 1;
-/// Longest frame accepted, length field excluded.
+/// The largest accepted frame, without its length field.
 pub const FRAME_BYTES_MAX: usize = 1024 * 1024;
-/// Largest piece of a longer message, in bytes; a single part may be longer.
+/// The largest chunk of a longer message. A single part may exceed it.
 pub(crate) const PIECE_BYTES_MAX: usize = 256 * 1024;
-/// Bindings in one frame.
+/// The most port bindings in one frame.
 pub(crate) const BINDINGS_MAX: usize = 8_192;
 
-/// Request of the daemon to netd.
+/// A request from the daemon to netd.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Request {
     /// One piece of a change of a network map; it takes effect with the last one.
@@ -41,12 +41,12 @@ pub(crate) enum Request {
     },
     Serve(Container),
     Release(String),
-    /// The whole set of ports, in pieces; it takes effect with the last one.
+    /// The complete set of ports, in chunks. It takes effect with the last one.
     Reserve {
         more: bool,
         bindings: Vec<PortBinding>,
     },
-    /// The whole set of ports that ::1 is forwarded on.
+    /// The complete set of ports to forward from ::1.
     Loopback6(Vec<(PortProtocol, u16)>),
     /// All tunnels that are to be served, in pieces; a tunnel with more peers than fit into one
     /// comes again in the next. It takes effect with the last one.
@@ -54,18 +54,18 @@ pub(crate) enum Request {
         more: bool,
         tunnels: Vec<Tunnel>,
     },
-    /// Query for the observed state of the tunnels.
+    /// Asks for the state of the tunnels.
     TunnelsSeen,
     Status,
-    /// Give all ports and tunnels up, for a successor, and remember them.
+    /// Release all ports and tunnels for a successor, but remember them.
     Yield,
-    /// End; with `forget` also without a trace in the run directory.
+    /// Exit. With `forget`, also remove all files from the run directory.
     Stop {
         forget: bool,
     },
 }
 
-/// Message from netd to the daemon.
+/// A message from netd to the daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
     /// The first frame of every connection.
@@ -74,12 +74,12 @@ pub(crate) enum Reply {
         pid: u32,
     },
     Done,
-    /// The container is served at a port, or why not.
+    /// The port of the container's resolver, or why it has none.
     Served {
         port: u16,
         error: String,
     },
-    /// Those that could not be had, in pieces.
+    /// The ports that could not be reserved, in chunks.
     Reserved {
         more: bool,
         missing: Vec<PortBinding>,
@@ -91,20 +91,20 @@ pub(crate) enum Reply {
         counters: Vec<u64>,
         containers: Vec<(String, u16)>,
     },
-    /// Observed state of the tunnels, in pieces as in `Request::Tunnels`.
+    /// The state of the tunnels, in chunks like those of `Request::Tunnels`.
     Tunnels {
         more: bool,
         tunnels: Vec<TunnelStatus>,
     },
 }
 
-/// The bytes are not a frame.
+/// The bytes are not a valid frame.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
-    /// The peer is not netd or a daemon of ours, or the stream is out of step.
+    /// The peer is neither netd nor a Shoal daemon, or the stream is out of sync.
     #[error("a frame of {length} bytes, the limit is {FRAME_BYTES_MAX}")]
     Length { length: usize },
-    /// The same.
+    /// The payload is malformed.
     #[error("a frame of kind {kind} cannot be read")]
     Payload {
         kind: u8,
@@ -113,14 +113,14 @@ pub enum FrameError {
     },
 }
 
-/// Collects bytes until frames are whole. Holds at most one frame and one read.
+/// Buffers bytes until a frame is complete. It holds at most one frame plus one read.
 #[derive(Debug, Default)]
 pub(crate) struct Decoder {
     bytes: Vec<u8>,
     taken: usize,
 }
 
-/// A frame that is whole.
+/// A complete frame.
 #[derive(Debug)]
 pub(crate) struct Frame {
     pub(crate) kind: u8,
@@ -134,7 +134,7 @@ impl Decoder {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// `None` when more bytes are needed.
+    /// Returns `None` if more bytes are needed.
     pub(crate) fn next_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         let rest = &self.bytes[self.taken..];
         let Some((head, rest)) = rest.split_first_chunk::<4>() else { return Ok(None) };
@@ -204,7 +204,7 @@ impl Request {
         frame(kind, tag, &w.bytes)
     }
 
-    /// `None` for a kind of a later version.
+    /// Returns `None` for a kind from a later version.
     pub(crate) fn decode(frame: &Frame) -> Result<Option<Self>, FrameError> {
         let mut r = Reader::new(&frame.payload);
         Self::read(frame.kind, &mut r)
@@ -282,7 +282,7 @@ impl Reply {
         frame(kind, tag, &w.bytes)
     }
 
-    /// `None` for a kind of a later version.
+    /// Returns `None` for a kind from a later version.
     pub(crate) fn decode(frame: &Frame) -> Result<Option<Self>, FrameError> {
         let mut r = Reader::new(&frame.payload);
         Self::read(frame.kind, &mut r)

@@ -1,19 +1,18 @@
-//! One question as it comes from a container.
+//! Parses a container's DNS query, and writes responses that hold only addresses or a response
+//! code.
 //!
-//! Owns: reading the header, the question and the size that the asker can take; answers that
-//! consist of addresses or of nothing but a code.
-//! Does not know: names, forwarding, sockets.
-//! Invariant: reads no byte twice and follows no pointer, so any message takes bounded time.
+//! The parser reads no byte twice and follows no compression pointers, so any message takes bounded
+//! time.
 
 use std::net::IpAddr;
 
 use crate::names::NAME_BYTES_MAX;
 
 pub(crate) const HEADER_BYTES: usize = 12;
-/// Without a word about size an asker takes this much by UDP (RFC 1035, 4.2.1).
+/// The largest UDP response for a client without EDNS (RFC 1035, 4.2.1).
 pub(crate) const PLAIN_BYTES_MAX: usize = 512;
-/// UDP payload size that we announce over EDNS, in bytes (DNS flag day 2020: no fragments on any
-/// path).
+/// The UDP payload size that netd announces over EDNS. DNS flag day 2020 chose it to avoid
+/// fragmentation.
 const OWN_UDP_BYTES: u16 = 1_232;
 
 pub(crate) const TYPE_A: u16 = 1;
@@ -26,7 +25,7 @@ pub(crate) const TYPE_ANY: u16 = 255;
 const CLASS_IN: u16 = 1;
 const CLASS_ANY: u16 = 255;
 
-/// RFC 1035, 4.1.1 and RFC 6891.
+/// The codes of RFC 1035, 4.1.1, and RFC 6891.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Code {
     NoError = 0,
@@ -37,7 +36,7 @@ pub(crate) enum Code {
     BadVers = 16,
 }
 
-/// A question that can be answered or passed on.
+/// A query that can be answered or forwarded.
 #[derive(Clone, Debug)]
 pub(crate) struct Query<'a> {
     /// The whole message.
@@ -45,12 +44,12 @@ pub(crate) struct Query<'a> {
     pub(crate) id: u16,
     /// Second word of the header.
     pub(crate) flags: u16,
-    /// Name, type and class as they came.
+    /// The name, type and class as they were received.
     pub(crate) question: &'a [u8],
     pub(crate) kind: u16,
     class: u16,
     pub(crate) edns: Option<Edns>,
-    /// It has records about itself that would be wrong of another message.
+    /// It has a signature, which would be invalid if the message were changed.
     pub(crate) is_signed: bool,
     key: [u8; NAME_BYTES_MAX],
     key_bytes: usize,
@@ -60,16 +59,16 @@ pub(crate) struct Query<'a> {
 pub(crate) struct Edns {
     pub(crate) size: u16,
     pub(crate) version: u8,
-    /// The asker wants signatures too.
+    /// The client wants DNSSEC records.
     pub(crate) dnssec: bool,
 }
 
-/// Fault of a malformed DNS message, by the reply that it gets.
+/// How a malformed message is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Malformed {
-    /// Nothing to answer to: no header, or itself an answer.
+    /// It gets no response, because it has no header or is a response itself.
     Silent,
-    /// Answered with a code and no question.
+    /// It gets a response code without a question section.
     Refused { id: u16, flags: u16, code: Code },
 }
 
@@ -118,7 +117,7 @@ impl<'a> Query<'a> {
         &self.key[..self.key_bytes]
     }
 
-    /// The name as text, without a dot at the end; only for names that are compared as text.
+    /// Returns the name as text without a trailing dot, for names that are compared as text.
     pub(crate) fn labels(&self) -> Vec<&[u8]> {
         let (mut labels, mut rest) = (Vec::new(), self.key());
         while let Some((length, after)) = rest.split_first() {
@@ -129,19 +128,19 @@ impl<'a> Query<'a> {
         labels
     }
 
-    /// Of the class that names here have.
+    /// Returns `true` if the class matches netd's records.
     pub(crate) fn is_internet(&self) -> bool {
         [CLASS_IN, CLASS_ANY].contains(&self.class)
     }
 
-    /// Bytes that the asker takes in one datagram.
+    /// Returns the largest UDP response that the client accepts.
     pub(crate) fn udp_bytes_max(&self) -> usize {
         self.edns.map_or(PLAIN_BYTES_MAX, |edns| usize::from(edns.size).max(PLAIN_BYTES_MAX))
     }
 
-    /// An answer of addresses of the type asked for, from `first` on around the circle; as many as
-    /// fit into `bytes_max`, and marked as cut when some do not. By none it says that the name
-    /// has no such record.
+    /// Writes a response with the addresses of the requested type, rotated to start at `first`. If
+    /// they do not all fit into `bytes_max`, it is marked as truncated. Without addresses, it says
+    /// that the name has no such record.
     pub(crate) fn answer(
         &self,
         addresses: &[IpAddr],
@@ -171,13 +170,13 @@ impl<'a> Query<'a> {
         self.end(Code::NoError, out);
     }
 
-    /// An answer without records.
+    /// Writes a response without records.
     pub(crate) fn refuse(&self, code: Code, out: &mut Vec<u8>) {
         self.begin(code, out);
         self.end(code, out);
     }
 
-    /// An answer without records that makes the asker come again by TCP.
+    /// Writes an empty, truncated response, which makes the client retry over TCP.
     pub(crate) fn truncated(&self, out: &mut Vec<u8>) {
         self.begin(Code::NoError, out);
         out[2] |= (FLAG_TRUNCATED >> 8) as u8;
@@ -200,7 +199,7 @@ impl<'a> Query<'a> {
     }
 }
 
-/// Writes our own EDNS record (OPT); `code` is the upper bits of the answer's response code.
+/// Writes netd's OPT record. `code` holds the upper bits of the response code.
 pub(crate) fn put_opt(code: u8, dnssec: bool, out: &mut Vec<u8>) {
     out.push(0);
     out.extend(TYPE_OPT.to_be_bytes());
@@ -209,7 +208,7 @@ pub(crate) fn put_opt(code: u8, dnssec: bool, out: &mut Vec<u8>) {
     out.extend([code, 0, u8::from(dnssec) << 7, 0, 0, 0]);
 }
 
-/// The answer to a message whose question cannot be repeated.
+/// Writes the response to a message whose question cannot be echoed.
 pub(crate) fn refuse_malformed(id: u16, flags: u16, code: Code, out: &mut Vec<u8>) {
     out.clear();
     put_header(id, flags, code, 0, out);
@@ -239,8 +238,8 @@ fn put_address(address: &IpAddr, ttl: u32, out: &mut Vec<u8>) {
     out.extend_from_slice(octets);
 }
 
-/// Puts the name into `key` in lower case; gives its length and what follows the name. A question
-/// has no reason to point anywhere: a pointer is refused.
+/// Copies the name to `key` in lower case, and returns its length and the remaining bytes. A query
+/// has no use for compression pointers, so they are rejected.
 fn take_name<'a>(bytes: &'a [u8], key: &mut [u8; NAME_BYTES_MAX]) -> Option<(usize, &'a [u8])> {
     let mut at = 0;
     loop {
@@ -261,8 +260,8 @@ fn take_name<'a>(bytes: &'a [u8], key: &mut [u8; NAME_BYTES_MAX]) -> Option<(usi
     }
 }
 
-/// Walks the additional records for the one of RFC 6891; an error when they are cut short or
-/// there are two of it.
+/// Finds the OPT record among the additional records. Fails if they are truncated, or if there are
+/// two.
 fn take_edns(bytes: &[u8], count: u16) -> Result<Option<Edns>, ()> {
     let (mut edns, mut at) = (None, 0);
     for _ in 0..count {
@@ -280,7 +279,7 @@ fn take_edns(bytes: &[u8], count: u16) -> Result<Option<Edns>, ()> {
     Ok(edns)
 }
 
-/// Where one record is.
+/// The position of one record in a message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Record {
     has_root_name: bool,
@@ -291,7 +290,7 @@ pub(crate) struct Record {
     pub(crate) end: usize,
 }
 
-/// The record that begins at `at`; its name is skipped, not read.
+/// Parses the record at `at`, skipping its name.
 pub(crate) fn record_at(bytes: &[u8], at: usize) -> Option<Record> {
     let after = skip_name(bytes, at)?;
     let fixed: &[u8; 10] = bytes.get(after..)?.first_chunk()?;
@@ -307,7 +306,7 @@ pub(crate) fn record_at(bytes: &[u8], at: usize) -> Option<Record> {
     })
 }
 
-/// Where the name at `at` ends; a pointer ends it, wherever it points.
+/// Returns where the name at `at` ends. A pointer ends it, and is not followed.
 pub(crate) fn skip_name(bytes: &[u8], mut at: usize) -> Option<usize> {
     loop {
         match *bytes.get(at)? {
@@ -325,12 +324,12 @@ const FLAG_AUTHORITATIVE: u16 = 0x0400;
 pub(crate) const FLAG_TRUNCATED: u16 = 0x0200;
 pub(crate) const FLAG_RECURSION_DESIRED: u16 = 0x0100;
 const FLAG_RECURSION_AVAILABLE: u16 = 0x0080;
-/// The client wants to be told whether the answer was found true (RFC 6840, 5.7).
+/// The client wants to know whether the response was validated (RFC 6840, 5.7).
 pub(crate) const FLAG_AUTHENTIC_DATA: u16 = 0x0020;
 pub(crate) const FLAG_CHECKING_DISABLED: u16 = 0x0010;
 
 const LABEL_BYTES_MAX: u8 = 63;
 const MESSAGE_BYTES_MAX: usize = 65_535;
 const OPT_BYTES: usize = 11;
-/// OPT, and a signature of the question.
+/// An OPT record and a signature.
 const ADDITIONAL_MAX: u16 = 4;

@@ -1,9 +1,7 @@
-//! Ports of the host that no other program may take.
+//! Reserves published ports, so that no other process on the host can bind them.
 //!
-//! Owns: the bound sockets, one for each family of a binding, and which ::1 is forwarded on.
-//! Does not know: why a port is wanted, how packets get anywhere.
-//! Invariant: a socket is bound and does not listen, without leave for others to share the port;
-//! only one that ::1 is forwarded on listens, and takes nothing but what is meant for ::1.
+//! Each reservation is a socket that is bound exclusively but does not listen. Only a port that is
+//! forwarded from ::1 listens, and it accepts only traffic for ::1.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,10 +19,10 @@ use crate::loopback::Forwarder;
 use crate::proto::LOOPBACK6_ADDRESS;
 use crate::site::Shared;
 
-/// A protocol and a number.
+/// A protocol and a port number.
 pub(crate) type Port = (PortProtocol, u16);
 
-/// Reserved ports, and those of them that are forwarded.
+/// The reserved ports, and which of them are forwarded.
 #[derive(Debug, Default)]
 pub(crate) struct Reservations {
     wanted: BTreeSet<PortBinding>,
@@ -33,14 +31,14 @@ pub(crate) struct Reservations {
     forwarders: BTreeMap<Port, (Source, Forwarder)>,
 }
 
-/// The sockets of one binding; none where the kernel does not know the protocol or the family.
+/// The sockets of one binding. There is none for a protocol or family that the kernel lacks.
 #[derive(Debug)]
 struct HeldSockets {
     _v4: Option<OwnedFd>,
     v6: Option<OwnedFd>,
 }
 
-/// Owner of the socket that a forwarder listens on.
+/// Who owns the socket that a forwarder listens on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Source {
     Reservation,
@@ -56,8 +54,7 @@ impl Reservations {
         self.wanted_loopback.iter().copied().collect()
     }
 
-    /// Makes the whole set what is reserved, as far as possible; gives what could not be had.
-    /// Call again to try those once more.
+    /// Reserves exactly these ports, and returns those that are taken. Call it again to retry them.
     pub(crate) async fn reserve(
         &mut self,
         shared: &Rc<Shared>,
@@ -92,13 +89,13 @@ impl Reservations {
         missing
     }
 
-    /// Makes the whole set what ::1 is forwarded on.
+    /// Forwards exactly these ports from ::1.
     pub(crate) async fn forward(&mut self, shared: &Rc<Shared>, wanted: BTreeSet<Port>) {
         self.wanted_loopback = wanted;
         self.settle(shared).await;
     }
 
-    /// Closes all sockets; what was wanted is forgotten here, not in the state file.
+    /// Closes all sockets. The state file still lists the ports.
     pub(crate) async fn give_up(mut self) -> Self {
         while let Some((_, (_, forwarder))) = self.forwarders.pop_first() {
             forwarder.end().await;
@@ -106,7 +103,7 @@ impl Reservations {
         Self::default()
     }
 
-    /// Starts the forwarders that are missing and ends those too many.
+    /// Starts the missing forwarders, and stops those that are no longer wanted.
     async fn settle(&mut self, shared: &Rc<Shared>) {
         let running: Vec<Port> = self.forwarders.keys().copied().collect();
         for port in running.into_iter().filter(|port| !self.wanted_loopback.contains(port)) {
@@ -166,7 +163,7 @@ fn libc_code(error: nix::Error) -> i32 {
     error as i32
 }
 
-/// Bound, not listening, the port not shared.
+/// Returns a socket that is bound exclusively and does not listen.
 fn open(protocol: PortProtocol, address: SocketAddr) -> io::Result<OwnedFd> {
     let family = match address {
         SocketAddr::V4(_) => AddressFamily::Inet,

@@ -1,8 +1,7 @@
-//! What a container's `resolv.conf` says, and whom its resolver asks.
+//! Generates a container's `resolv.conf`, and chooses the upstream servers of its resolver.
 //!
-//! Owns: reading the host's file, and how `--dns`, `--dns-search` and `--dns-option` change it.
-//! Does not know: files; the text is an argument.
-//! Invariant: the container's only server is ours, unless it is on the host's network.
+//! Both start from the host's file, and are changed by `--dns`, `--dns-search` and `--dns-option`.
+//! Unless the container is on the host's network, its only name server is netd.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
@@ -11,14 +10,14 @@ use types::DnsConfig;
 
 use crate::{Forward, Origin, Upstream};
 
-/// Where a container's questions go.
+/// The address that containers send their queries to.
 pub const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
-/// Where the resolver itself listens, unless somebody in the container does. Above those that the
-/// kernel gives out, and nobody's (RFC 6335, section 6).
+/// The port that the resolver listens on, unless the container uses it. It is above the kernel's
+/// ephemeral range, and unassigned (RFC 6335, section 6).
 pub const RESOLVER_PORT: u16 = 61_053;
 
-/// The text of a container's `resolv.conf`, given the host's.
+/// Generates a container's `resolv.conf` from the host's.
 #[must_use]
 pub fn resolv_conf(host: &str, dns: &DnsConfig) -> String {
     let mut text = format!("nameserver {RESOLVER}\n");
@@ -34,7 +33,7 @@ pub fn resolv_conf(host: &str, dns: &DnsConfig) -> String {
     text
 }
 
-/// The same for a container on the host's network, which asks the servers itself.
+/// The same for a container on the host's network, which queries the servers directly.
 #[must_use]
 pub fn direct_resolv_conf(host: &str, dns: &DnsConfig) -> String {
     let or_hosts = |given: &[String], directive: &str| -> Vec<String> {
@@ -50,8 +49,8 @@ pub fn direct_resolv_conf(host: &str, dns: &DnsConfig) -> String {
     lines.map(|(word, rest)| [word, " ", &rest, "\n"].concat()).collect()
 }
 
-/// Domains in which the resolver itself looks for names of one label: all of the search list, where
-/// the container's own library may pass over it.
+/// Returns the domains in which the resolver itself looks for single-label names. That is the whole
+/// search list if the container's C library may skip it.
 #[must_use]
 pub fn searched(host: &str, dns: &DnsConfig) -> Vec<String> {
     let search = if says_dots(dns) { Vec::new() } else { search_list(host, dns) };
@@ -62,7 +61,7 @@ fn says_dots(dns: &DnsConfig) -> bool {
     dns.options.iter().any(|option| option.starts_with("ndots:"))
 }
 
-/// As resolv.conf(5) has it: the last line counts, and `domain` is one with a single domain.
+/// As in resolv.conf(5), the last line wins, and `domain` is a search list with one entry.
 fn search_list<'a>(host: &'a str, dns: &'a DnsConfig) -> Vec<&'a str> {
     let mut search: Vec<&str> = dns.search.iter().map(String::as_str).collect();
     if search.is_empty() {
@@ -79,8 +78,8 @@ fn search_list<'a>(host: &'a str, dns: &'a DnsConfig) -> Vec<&'a str> {
 }
 
 impl Forward {
-    /// The servers of `--dns`, or else those of the host's `resolv.conf`; one that names none means
-    /// the one on the host itself (resolv.conf(5)).
+    /// Uses the servers of `--dns`, or else those of the host's `resolv.conf`. If that lists none,
+    /// the server is on the host itself (resolv.conf(5)).
     #[must_use]
     pub fn choose(host: &str, dns: &DnsConfig) -> Self {
         let asked = dns.nameservers.iter().filter_map(|text| server(text));
@@ -100,7 +99,7 @@ impl Forward {
     }
 }
 
-/// A server on the host's loopback is not reached from a container.
+/// A server on the host's loopback interface cannot be reached from a container.
 fn origin(address: SocketAddr) -> Origin {
     let is_near = match address.ip() {
         IpAddr::V4(v4) => v4.is_loopback(),
@@ -109,7 +108,7 @@ fn origin(address: SocketAddr) -> Origin {
     if is_near { Origin::Host } else { Origin::Container }
 }
 
-/// Words of each line, comments left out.
+/// Splits each line into words, without comments.
 fn directives(text: &str) -> impl Iterator<Item = (&str, Vec<&str>)> {
     text.lines().filter_map(|line| {
         let mut words = line.split(['#', ';']).next().unwrap_or_default().split_whitespace();
@@ -117,7 +116,7 @@ fn directives(text: &str) -> impl Iterator<Item = (&str, Vec<&str>)> {
     })
 }
 
-/// An address, with its zone if it is a link-local one.
+/// Parses an address, with its zone if it is link-local.
 fn server(text: &str) -> Option<SocketAddr> {
     if let Some((address, zone)) = text.split_once('%') {
         let address: Ipv6Addr = address.parse().ok()?;
@@ -128,9 +127,9 @@ fn server(text: &str) -> Option<SocketAddr> {
 }
 
 const DNS_PORT: u16 = 53;
-/// As the C library's.
+/// The C library's limit.
 const SERVERS_MAX: usize = 3;
-/// As musl's, and glibc's until 2.26.
+/// The limit of musl, and of glibc before 2.26.
 const DOMAINS_MAX: usize = 6;
 
 #[cfg(test)]

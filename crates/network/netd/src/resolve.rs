@@ -1,8 +1,6 @@
-//! The answer to one question, from what is known here.
+//! Answers a DNS query from the network map, or decides that it has to be forwarded.
 //!
-//! Owns: on which networks a name is looked for, in which order, and the answers of each type.
-//! Does not know: sockets, forwarding; a question that is not about us is handed back.
-//! Invariant: an answer names only what is on the asking container's own networks.
+//! A response only ever names what is on the querying container's own networks.
 
 use std::net::IpAddr;
 
@@ -15,23 +13,22 @@ use crate::Container;
 use crate::names::{Location, NameMatch, NetworkMap, Reverse, is_named, key_of};
 use crate::query::{Code, Query, TYPE_PTR, TYPE_SRV};
 
-/// DNS records that are known here: those of the cluster, and those of the node's own networks.
+/// The DNS records of the cluster's networks and of the node's local networks.
 #[derive(Debug, Default)]
 pub(crate) struct Records {
     pub(crate) scopes: [NetworkMap; 2],
 }
 
-/// Result of resolving a question from the known records.
+/// The result of resolving a query from the known records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// The answer is in the buffer.
     Answered,
-    /// Somebody else may know.
+    /// The query has to be forwarded.
     Foreign,
 }
 
-/// Working memory that is kept from one question to the next, so that resolving is quick and
-/// allocates nothing.
+/// Buffers that are reused between queries, so that resolving allocates nothing.
 #[derive(Debug, Default)]
 pub(crate) struct Scratch {
     addresses: Vec<IpAddr>,
@@ -39,7 +36,7 @@ pub(crate) struct Scratch {
 }
 
 impl Records {
-    /// As [`Records::resolve`], but the aliases of the container's links come first.
+    /// Like [`Records::resolve`], but the aliases of the container's links take precedence.
     pub(crate) fn resolve_for(
         &self,
         query: &Query<'_>,
@@ -59,7 +56,7 @@ impl Records {
         self.resolve(query, &container.networks, bytes_max, scratch, out)
     }
 
-    /// Answers a question of a container that is on `networks`, in `bytes_max` bytes.
+    /// Answers a query of a container on `networks`, in at most `bytes_max` bytes.
     pub(crate) fn resolve(
         &self,
         query: &Query<'_>,
@@ -85,7 +82,8 @@ impl Records {
         }
     }
 
-    /// The first network that has the name, or else the first whose own name it ends with.
+    /// Uses the first network that has the name, or else the first whose own name is a suffix of
+    /// it.
     fn find<'a>(&'a self, networks: &[NetworkId], key: &'a [u8]) -> Option<NameMatch<'a>> {
         let tables =
             || networks.iter().filter_map(|id| self.scopes.iter().find_map(|s| s.network(*id)));
@@ -128,7 +126,8 @@ impl Records {
         Verdict::Foreign
     }
 
-    /// `_port._protocol.name`, or docker's form of it without the underscores.
+    /// Answers an SRV query for `_port._protocol.name`, or for Docker's form without the
+    /// underscores.
     fn service(
         &self,
         query: &Query<'_>,
@@ -185,7 +184,7 @@ impl Scratch {
         Verdict::Answered
     }
 
-    /// Another one of the addresses stands first in every answer.
+    /// Rotates the addresses, so that a different one comes first in each response.
     fn next_first(&mut self) -> usize {
         let count = self.addresses.len() as u64;
         // An odd step that is far from every small divisor: neighbours in time differ.
@@ -194,7 +193,7 @@ impl Scratch {
     }
 }
 
-/// As many records as fit: without the additional ones when those are too much.
+/// Writes as many records as fit, and drops the additional records first.
 fn answer(
     query: &Query<'_>,
     asked: &Message,
@@ -243,7 +242,7 @@ fn malformed(query: &Query<'_>, out: &mut Vec<u8>) -> Verdict {
     Verdict::Answered
 }
 
-/// The address that a name below `in-addr.arpa` or `ip6.arpa` stands for.
+/// Parses a name below `in-addr.arpa` or `ip6.arpa` into its address.
 fn address_of(name: &Name) -> Option<IpAddr> {
     let net = name.parse_arpa_name().ok()?;
     (net.prefix_len() == net.max_prefix_len()).then(|| net.addr())
@@ -256,11 +255,11 @@ fn absolute(name: &str) -> Result<Name, hickory_proto::ProtoError> {
     Ok(name)
 }
 
-/// A label as text, without the underscore in front of it.
+/// Returns a label as text, without a leading underscore.
 fn plain(label: &[u8]) -> Option<&str> {
     let text = std::str::from_utf8(label).ok()?;
     Some(text.strip_prefix('_').unwrap_or(text))
 }
 
-/// Fractional part of the golden ratio.
+/// The fractional part of the golden ratio.
 const STEP: u64 = 0x9e37_79b9_7f4a_7c15;

@@ -1,11 +1,9 @@
-//! Names of one label that nobody here has.
+//! Looks up unknown single-label names in the container's search domains.
 //!
-//! Owns: looking for them in the domains of the container's search list.
-//! Does not know: how a server is asked.
-//! Invariant: the answer is to the question that was asked; the name that was found is its alias.
-//!
-//! With `ndots:0`, which has names of ours asked for as they are, musl leaves out the search list
-//! (its `name_from_dns_search`), and glibc goes through it after the answer to the plain name.
+//! Shoal sets `ndots:0` so that service names are queried as they are. With that, musl skips the
+//! search list (see its `name_from_dns_search`), and glibc tries it only after the plain name, so
+//! the resolver searches for them. The response answers the original question, with a CNAME to the
+//! name that was found.
 
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::rdata::CNAME;
@@ -13,7 +11,7 @@ use hickory_proto::rr::{Name, RData, Record};
 
 use crate::query::{HEADER_BYTES, Query};
 
-/// The same question about the name in a domain; `None`: it is no name that is searched for.
+/// Returns the same query for the name inside `domain`, or `None` if the name is not searched for.
 pub(crate) fn within(query: &Query<'_>, domain: &str) -> Option<Vec<u8>> {
     let (label, fixed) = query.question.split_at(query.question.len().checked_sub(5)?);
     let is_one = label.first().is_some_and(|length| usize::from(*length) + 1 == label.len());
@@ -31,8 +29,8 @@ pub(crate) fn within(query: &Query<'_>, domain: &str) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// Turns the answer for the longer name into one for the plain name, with a CNAME record; `None`:
-/// nothing was found.
+/// Turns the response for the longer name into one for the plain name, with a CNAME record. Returns
+/// `None` if nothing was found.
 pub(crate) fn as_alias(query: &Query<'_>, found: &[u8]) -> Option<Vec<u8>> {
     let mut message = Message::from_vec(found).ok()?;
     if message.metadata.response_code != ResponseCode::NoError {

@@ -1,9 +1,8 @@
-//! The process.
+//! The netd process: listens on the control socket, and carries out the daemon's requests one at a
+//! time.
 //!
-//! Owns: its beginning and end, the control socket, and carrying out what a daemon asks for.
-//! Does not know: why it is asked.
-//! Invariant: what was acknowledged is in the state file or known to be lost, and one request is
-//! carried out at a time.
+//! A request is acknowledged only after it has been written to the state file, or that write is
+//! known to have failed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -32,22 +31,22 @@ use crate::spaces::{SpaceId, Spaces, space_id};
 use crate::tunnels::{self, Tunnels, tunnel_replies, tunnel_requests};
 use crate::{Container, Scope, Tunnel};
 
-/// Error that keeps netd from starting.
+/// Why netd could not start.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RunError {
-    /// The directory is missing or not ours.
+    /// The directory is missing or belongs to another user.
     #[error("the directory {dir} cannot be used")]
     NetworkMap {
         dir: PathBuf,
         #[source]
         source: io::Error,
     },
-    /// The system refuses threads, sockets or descriptors.
+    /// The system is out of threads, sockets or descriptors.
     #[error("cannot begin")]
     Begin(#[source] io::Error),
 }
 
-/// Runs until told to stop, or until nobody can tell it anything any more.
+/// Runs until it is told to stop, or until no daemon can reach it any more.
 pub(crate) fn run(dir: PathBuf, build: String) -> Result<(), RunError> {
     let absolute = dir.canonicalize();
     let dir = absolute.map_err(|source| RunError::NetworkMap { dir, source })?;
@@ -107,7 +106,7 @@ async fn serve(dir: &Path, build: String) -> io::Result<()> {
     }
 }
 
-/// Listens on the socket of the directory, in the place of whoever did before.
+/// Listens on the directory's socket, replacing any previous one.
 fn listen(dir: &Path) -> io::Result<(UnixListener, SpaceId)> {
     let fresh = dir.join(format!("{SOCKET}.{}", std::process::id()));
     // One of a process with the same number that died at this very point.
@@ -121,7 +120,7 @@ fn listen(dir: &Path) -> io::Result<(UnixListener, SpaceId)> {
     Ok((listener, id))
 }
 
-/// Tells whoever started us that the socket is there.
+/// Tells the parent process that the socket is ready.
 fn announce() -> io::Result<()> {
     use io::Write as _;
     // Whoever started us may be gone; that is nothing to us.
@@ -138,7 +137,7 @@ struct Netd {
     stopped: Notify,
 }
 
-/// Containers, ports and tunnels that netd was asked to serve, with the parts that do so.
+/// The containers, ports and tunnels that netd has been asked to serve.
 struct State {
     dir: PathBuf,
     served: BTreeMap<String, ServedContainer>,
@@ -149,10 +148,10 @@ struct State {
     journal: Journal,
 }
 
-/// Pieces of a message from one connection, kept until it is whole.
+/// The chunks of a message from one connection, buffered until it is complete.
 #[derive(Default)]
 struct PartialMessage {
-    /// A network map that is being built beside the one in use.
+    /// A network map that is being built next to the one in use.
     network_map: Option<NetworkMap>,
     change: Change,
     frames: Vec<u8>,
@@ -161,7 +160,7 @@ struct PartialMessage {
 }
 
 impl Netd {
-    /// Takes up what an earlier netd was told.
+    /// Restores the state of an earlier netd.
     async fn replay(&self, dir: &Path) -> io::Result<()> {
         let journal = Journal::new(dir);
         let mut staged = PartialMessage::default();
@@ -247,7 +246,7 @@ impl State {
         }
     }
 
-    /// `None` when the peer says more than it may.
+    /// Returns `None` if the request exceeds a limit.
     async fn carry_out(
         &mut self,
         shared: &Rc<Shared>,
@@ -357,21 +356,21 @@ impl State {
         }
     }
 
-    /// Stops serving a container, which frees its port; `true` if it was served.
+    /// Stops a container's resolver, which frees its port. Returns `true` if it had one.
     async fn release(&mut self, id: &str) -> bool {
         let Some(served) = self.served.remove(id) else { return false };
         served.end().await;
         true
     }
 
-    /// Lets a successor have everything that only one can.
+    /// Releases the ports and devices that only one process can hold.
     async fn give_up(&mut self) {
         self.tunnels.give_up().await;
         self.reserved = std::mem::take(&mut self.reserved).give_up().await;
         self.missing.clear();
     }
 
-    /// Leaves no trace.
+    /// Removes all state.
     async fn forget(&mut self) {
         self.tunnels.remove().await;
         self.journal.forget();
@@ -406,8 +405,8 @@ impl State {
         }
     }
 
-    /// Tries once more what another program had, and what a successor should have taken but did
-    /// not.
+    /// Retries the ports that another process held, and takes back whatever a successor failed to
+    /// take over.
     async fn retry(&mut self, shared: &Rc<Shared>, is_reachable: bool) {
         if is_reachable {
             self.tunnels.resume(shared).await;
@@ -435,7 +434,7 @@ impl State {
         }
     }
 
-    /// Keeps a request for a successor.
+    /// Saves a request for a successor.
     fn keep(&mut self, shared: &Shared, is_kept: bool, anew: bool, frames: &[u8]) {
         if !is_kept {
             return;
@@ -467,7 +466,8 @@ impl State {
 }
 
 impl Request {
-    /// A whole network map is not kept as it came, but written anew; tunnels once they are whole.
+    /// A full network map is not saved as it arrived, but rewritten. Tunnels are saved once they
+    /// are complete.
     fn frame_to_keep(&self) -> Vec<u8> {
         match self {
             Self::NetworkMap { full: true, .. } | Self::Tunnels { .. } => Vec::new(),
@@ -476,14 +476,15 @@ impl Request {
     }
 }
 
-/// A network map or a change of one, complete.
+/// A complete network map, or a complete change to one.
 enum Whole {
     NetworkMap(NetworkMap),
     Change(Change),
 }
 
 impl PartialMessage {
-    /// Takes one piece; gives the whole with the last. `None` when it is too much or unreadable.
+    /// Adds a chunk, and returns the whole update with the last one. Returns `None` if it is too
+    /// large or unreadable.
     #[allow(clippy::option_option)]
     fn take(
         &mut self,
@@ -521,7 +522,7 @@ fn in_pieces(missing: &[PortBinding]) -> Vec<Reply> {
         .collect()
 }
 
-/// At least one piece, each with whether more follow.
+/// Returns at least one chunk, each with whether more follow.
 fn reserve_pieces(bindings: &[PortBinding]) -> impl Iterator<Item = (bool, &[PortBinding])> {
     let count = bindings.len().div_ceil(BINDINGS_MAX).max(1);
     (0..count).map(move |index| {
@@ -535,7 +536,7 @@ pub(crate) fn reserve_requests(bindings: &[PortBinding]) -> impl Iterator<Item =
         .map(|(more, piece)| Request::Reserve { more, bindings: piece.to_vec() })
 }
 
-/// The whole network map, as the requests that make it.
+/// Encodes the whole network map as requests.
 pub(crate) fn map_requests(
     scope: Scope,
     pieces: impl Iterator<Item = Vec<u8>>,
@@ -549,16 +550,16 @@ pub(crate) fn map_requests(
     })
 }
 
-/// How often netd looks whether it can still be reached, and tries ports again.
+/// How often netd checks that it is still reachable, and retries ports.
 const TICK: Duration = Duration::from_secs(1);
-/// Without a way to be reached and without a connection it ends.
+/// netd exits if it has neither a socket nor a connection for this long.
 const ALONE_TIME: Duration = Duration::from_secs(60);
 const CONNECTIONS_MAX: usize = 16;
 const CONTAINERS_IN_PIECE: usize = 4_096;
 /// Ten times what a node is designed for: 10,000 services with 10 endpoints each.
 const PARTS_MAX: usize = 2_000_000;
 const CHANGE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Every port of every protocol, and as many on single addresses.
+/// Every port of every protocol, and as many again on single addresses.
 const BINDINGS_ALL_MAX: usize = 400_000;
 
 #[cfg(test)]
@@ -574,7 +575,7 @@ mod tests {
 
     use super::*;
 
-    /// Until it has worked so often.
+    /// Waits until the tunnel has started this many times.
     async fn await_start(state: &State, starts: u64) {
         let begun = Instant::now();
         loop {

@@ -1,9 +1,7 @@
-//! The resolver of one container.
+//! Runs one container's DNS resolver, with UDP and TCP sockets inside its network namespace.
 //!
-//! Owns: its sockets in the container's namespace, and the loops that answer what comes to them.
-//! Does not know: what names mean, how a question is passed on.
-//! Invariant: nothing that a container sends makes more than a bounded amount of work or memory:
-//! questions under way, connections and their time are limited per container and in all.
+//! A container cannot cause unbounded work or memory use: forwarded queries, connections and their
+//! duration are limited both per container and overall.
 
 use std::cell::{Cell, RefCell};
 use std::hash::{BuildHasher, Hash, Hasher, RandomState};
@@ -41,24 +39,24 @@ pub(crate) struct Shared {
     pub(crate) cache: RefCell<Cache>,
     pub(crate) spaces: Spaces,
     pub(crate) random: RandomState,
-    /// Questions under way at servers.
+    /// The queries that are waiting for upstream servers.
     pub(crate) forwards: Cell<usize>,
     connections: Cell<usize>,
     scratch: RefCell<Scratch>,
     batch: RefCell<Batch>,
 }
 
-/// One container, as its loops see it.
+/// The state that one container's resolver tasks share.
 #[derive(Debug)]
 pub(crate) struct Site {
     pub(crate) container: RefCell<Container>,
-    /// Tells its servers apart from those of others in the cache.
+    /// Identifies its upstream servers in the cache.
     pub(crate) servers: Cell<u64>,
     pub(crate) forwards: Cell<usize>,
     connections: Cell<usize>,
 }
 
-/// A container that is served, until this is dropped.
+/// A running resolver, which stops when this is dropped.
 #[derive(Debug)]
 pub(crate) struct ServedContainer {
     site: Rc<Site>,
@@ -67,7 +65,7 @@ pub(crate) struct ServedContainer {
     loops: [JoinHandle<()>; 2],
 }
 
-/// One of a bounded number; given back when dropped.
+/// A share of a limit, which is returned on drop.
 pub(crate) struct Permit<'a>(&'a Cell<usize>);
 
 impl<'a> Permit<'a> {
@@ -100,7 +98,7 @@ impl Shared {
         }
     }
 
-    /// Answers what can be answered at once. `None`: the question is to be passed on.
+    /// Answers a query that needs no waiting. Returns `None` if it has to be forwarded.
     fn answer(&self, site: &Site, question: &[u8], via: Via, out: &mut Vec<u8>) -> Option<Reply> {
         count(&self.counting.questions);
         let query = match Query::parse(question) {
@@ -140,7 +138,7 @@ impl Shared {
     }
 }
 
-/// How a question came.
+/// How a query arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Via {
     Datagram,
@@ -148,7 +146,7 @@ pub(crate) enum Via {
 }
 
 impl Via {
-    /// Bytes that an answer may have.
+    /// Returns the size limit of the response.
     pub(crate) fn bytes_max(self, query: &Query<'_>) -> usize {
         match self {
             Self::Datagram => query.udp_bytes_max(),
@@ -163,7 +161,7 @@ enum Reply {
 }
 
 impl ServedContainer {
-    /// Opens the sockets and begins to answer.
+    /// Opens the sockets and starts answering.
     pub(crate) fn begin(shared: &Rc<Shared>, container: Container) -> io::Result<Self> {
         let space = space_id(&container.netns)?;
         let (udp, tcp, port) = shared.spaces.visit(&container.netns, open_pair)?;
@@ -182,7 +180,7 @@ impl ServedContainer {
         Ok(Self { site, space, port, loops })
     }
 
-    /// Takes new settings, if the namespace is still the one that the sockets are in.
+    /// Applies new settings, if the namespace is still the one that has the sockets.
     pub(crate) fn renew(
         &self,
         shared: &Shared,
@@ -200,7 +198,7 @@ impl ServedContainer {
         self.port
     }
 
-    /// Ends it; its port is free then. To drop it takes the loops a while longer.
+    /// Returns once the port is free. After a plain drop, the tasks hold it slightly longer.
     pub(crate) async fn end(mut self) {
         for one in &self.loops {
             one.abort();
@@ -224,7 +222,7 @@ impl Drop for ServedContainer {
     }
 }
 
-/// Containers that ask the same servers from the same place share what these said.
+/// Containers that query the same servers from the same namespace share cache entries.
 fn servers_of(shared: &Shared, container: &Container) -> u64 {
     let mut hasher = shared.random.build_hasher();
     let Forward::Servers(upstreams) = &container.forward else { return 0 };
@@ -235,7 +233,7 @@ fn servers_of(shared: &Shared, container: &Container) -> u64 {
     hasher.finish()
 }
 
-/// Two sockets with one port: the usual one, or else one that the kernel chooses for the first.
+/// Opens a UDP and a TCP socket on the same port: the usual one, or else one that the kernel picks.
 fn open_pair() -> io::Result<(OwnedFd, OwnedFd, u16)> {
     let mut last = io::Error::from(io::ErrorKind::AddrInUse);
     for port in std::iter::once(RESOLVER_PORT).chain([0; PAIR_ATTEMPTS]) {
@@ -288,7 +286,7 @@ async fn answer_datagrams(shared: Rc<Shared>, site: Rc<Site>, socket: Rc<UdpSock
     }
 }
 
-/// Answers the questions that have come; hands out those that somebody else must be asked.
+/// Answers the waiting queries, and passes on those that have to be forwarded.
 fn answer_batch(
     shared: &Shared,
     site: &Site,
@@ -349,7 +347,7 @@ async fn answer_streams(shared: Rc<Shared>, site: Rc<Site>, listener: TcpListene
     }
 }
 
-/// Answers one question after the other; an error when the peer is too slow.
+/// Answers queries one after the other, and fails if the client is too slow.
 async fn answer_stream(
     shared: &Rc<Shared>,
     site: &Rc<Site>,
@@ -385,10 +383,10 @@ async fn read_question(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
 }
 
 const BACKLOG: i32 = 128;
-/// Ports are taken at random out of 28,000.
+/// The kernel picks from 28,000 ports at random.
 const PAIR_ATTEMPTS: usize = 16;
 const CONNECTIONS_MAX: usize = 1_000;
 const CONNECTIONS_OF_ONE_MAX: usize = 100;
-/// For a question to arrive from the first byte, and for the first byte (RFC 7766, 6.2.3).
+/// How long to wait for a query's first byte, and then for the rest (RFC 7766, 6.2.3).
 const QUESTION_TIME: Duration = Duration::from_secs(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

@@ -1,9 +1,8 @@
-//! Work inside other network namespaces.
+//! Runs work inside other network namespaces.
 //!
-//! Owns: going there and home again, for work that never waits here, for other work in a thread.
-//! Does not know: what is opened there.
-//! Invariant: work never runs in a namespace other than the one asked for: a thread that cannot
-//! go home ends the process, which is started again.
+//! Quick work runs on the calling thread, and work that may block on a helper thread. Work never
+//! runs in the wrong namespace: if a thread cannot return to its own, the process exits and is
+//! restarted.
 
 use std::fs::File;
 use std::io;
@@ -14,14 +13,14 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use nix::sched::{CloneFlags, setns};
 use tokio::sync::oneshot;
 
-/// A handle to the thread.
+/// A handle to the helper thread.
 #[derive(Debug)]
 pub(crate) struct Spaces {
     jobs: SyncSender<Job>,
     home: File,
 }
 
-/// Which namespace it is, whatever path leads to it.
+/// Identifies a namespace, whichever path leads to it.
 pub(crate) type SpaceId = (u64, u64);
 
 struct Job {
@@ -42,8 +41,8 @@ impl Spaces {
         Ok(Self { jobs, home })
     }
 
-    /// Does in the namespace that `netns` leads to what takes no longer than opening a socket, on
-    /// the calling thread.
+    /// Runs `work` in the namespace at `netns` on the calling thread. It must be as quick as
+    /// opening a socket.
     pub(crate) fn visit<T>(
         &self,
         netns: &Path,
@@ -53,7 +52,7 @@ impl Spaces {
         enter(netns).and_then(|()| work())
     }
 
-    /// Runs `work` in the namespace that `netns` leads to.
+    /// Runs `work` in the namespace at `netns` on the helper thread.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         netns: &Path,
@@ -84,7 +83,7 @@ fn enter(netns: &Path) -> io::Result<()> {
     Ok(setns(&File::open(netns)?, CloneFlags::CLONE_NEWNET)?)
 }
 
-/// Taken also when work panics.
+/// Returns to the original namespace on drop, even after a panic.
 struct WayBack<'a>(&'a File);
 
 impl Drop for WayBack<'_> {
@@ -96,14 +95,14 @@ impl Drop for WayBack<'_> {
     }
 }
 
-/// The namespace that a path leads to.
+/// Identifies the namespace that a path leads to.
 pub(crate) fn space_id(netns: &Path) -> io::Result<SpaceId> {
     let metadata = std::fs::metadata(netns)?;
     Ok((metadata.dev(), metadata.ino()))
 }
 
-/// The calling thread's, not the process's.
+/// The calling thread's namespace, not the process's.
 const OWN_NAMESPACE: &str = "/proc/thread-self/ns/net";
-/// Of tunnels: few, and each waits for its last one.
+/// Only tunnels queue jobs. There are few, and each waits for its previous job.
 const JOBS_MAX: usize = 64;
 const STACK_BYTES: usize = 128 * 1024;

@@ -1,7 +1,7 @@
-//! Tunnels to other nodes: what is asked for, what is seen, and their bytes.
+//! Defines the configuration and status of WireGuard tunnels, and their encoding between the daemon
+//! and netd.
 //!
-//! Owns: the forms of both between a daemon and netd, and their pieces.
-//! Does not know: packets. Invariant: a private key is in none of them, only where it is kept.
+//! Neither ever contains a private key, only the path of its file.
 
 mod device;
 mod hosted;
@@ -21,18 +21,18 @@ pub(crate) use hosted::Tunnels;
 use crate::codec::{CodecError, Reader, Writer};
 use crate::proto::{Reply, Request};
 
-/// A tunnel that netd is to serve.
+/// A tunnel for netd to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tunnel {
-    /// Of this node's key; there is one tunnel of each.
+    /// The generation of this node's key. There is one tunnel per generation.
     pub generation: u32,
     /// The namespace where its device is, or is made. The socket is in netd's own.
     pub netns: PathBuf,
     pub device: String,
     pub port: u16,
-    /// This node's only address inside.
+    /// This node's only address inside the tunnel.
     pub address: Ipv4Addr,
-    /// Of the device.
+    /// The device's MTU.
     pub mtu: u32,
     /// The file with the private key, which only its owner may read. netd reads it each time it
     /// begins, and keeps it nowhere else.
@@ -40,45 +40,45 @@ pub struct Tunnel {
     pub peers: Vec<TunnelPeer>,
 }
 
-/// Another node at the far end.
+/// A node at the other end of a tunnel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TunnelPeer {
-    /// The node's, for messages.
+    /// The node's number, for messages.
     pub number: u32,
     pub key: NetworkKey,
-    /// `None`: it is learned from what comes.
+    /// If it is `None`, it is learned from the peer's packets.
     pub endpoint: Option<SocketAddr>,
-    /// Its only address inside.
+    /// Its only address inside the tunnel.
     pub address: Ipv4Addr,
-    /// `true` if a mapping through address translation (NAT) is to be kept open.
+    /// Send keepalives, to hold a NAT mapping open.
     pub keepalive: bool,
 }
 
-/// Observed state of a tunnel.
+/// The current state of a tunnel.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TunnelStatus {
     pub generation: u32,
-    /// `None` as long as it does not work.
+    /// `None` while the tunnel is not working.
     pub key: Option<NetworkKey>,
-    /// How much work the kernel leaves to us: `none`, `tcp`, `udp`, `tunnel`.
+    /// The device's offload level: `none`, `tcp`, `udp` or `tunnel`.
     pub offload: String,
     /// Error that keeps the tunnel from working, or a peer from being served; it is tried again.
     pub failure: Option<String>,
-    /// How often it has begun.
+    /// How many times it has been started.
     pub starts: u64,
     pub traffic: TunnelTraffic,
-    /// Of all packets, also those of no peer, by cause.
+    /// All drops by cause, including packets that belong to no peer.
     pub drops: BTreeMap<String, u64>,
     pub peers: Vec<TunnelPeerStatus>,
 }
 
-/// Observed state of another node at the far end of a tunnel.
+/// The current state of a tunnel's peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TunnelPeerStatus {
     pub key: NetworkKey,
-    /// Where it was heard last, or is said to be.
+    /// The source of its last packet, or else its configured endpoint.
     pub endpoint: Option<SocketAddr>,
-    /// `None`: there was none.
+    /// `None` if there has been no handshake.
     pub handshake_age: Option<Duration>,
     /// `true` if packets can be sent at once.
     pub has_session: bool,
@@ -95,7 +95,7 @@ pub struct TunnelTraffic {
     pub received_packets: u64,
 }
 
-/// Something with a list that is told in pieces.
+/// A message with a list that is sent in chunks.
 pub(crate) trait InPieces: Clone {
     type Item: Clone;
     fn items(&mut self) -> &mut Vec<Self::Item>;
@@ -126,7 +126,8 @@ impl InPieces for TunnelStatus {
     }
 }
 
-/// At least one piece, each with whether more follow: one tunnel, or a part of its peers.
+/// Returns at least one chunk, each with whether more follow. A chunk is one tunnel, or some of its
+/// peers.
 fn pieces<T: InPieces>(all: Vec<T>) -> Vec<(bool, Vec<T>)> {
     let mut pieces = Vec::new();
     for mut tunnel in all {
@@ -149,7 +150,7 @@ fn pieces<T: InPieces>(all: Vec<T>) -> Vec<(bool, Vec<T>)> {
     pieces
 }
 
-/// Puts a piece behind those that came before.
+/// Appends a chunk to those before it.
 pub(crate) fn join<T: InPieces>(all: &mut Vec<T>, piece: Vec<T>) {
     for mut tunnel in piece {
         match all.iter_mut().find(|one| one.generation() == tunnel.generation()) {
@@ -159,12 +160,12 @@ pub(crate) fn join<T: InPieces>(all: &mut Vec<T>, piece: Vec<T>) {
     }
 }
 
-/// `true` if there are more tunnels, or more peers of one, than a daemon may ask for.
+/// Returns `true` if there are more tunnels, or more peers in one, than a daemon may ask for.
 pub(crate) fn are_too_many(all: &[Tunnel]) -> bool {
     all.len() > TUNNELS_MAX || all.iter().any(|tunnel| tunnel.peers.len() > PEERS_MAX)
 }
 
-/// All that are wanted, as the requests that say so.
+/// Encodes the desired tunnels as requests.
 pub(crate) fn tunnel_requests(all: Vec<Tunnel>) -> impl Iterator<Item = Request> {
     pieces(all).into_iter().map(|(more, tunnels)| Request::Tunnels { more, tunnels })
 }
@@ -298,7 +299,7 @@ fn take_drops(r: &mut Reader<'_>) -> Result<BTreeMap<String, u64>, CodecError> {
     Ok(r.list(|r| Ok((r.text()?, r.u64()?)))?.into_iter().collect())
 }
 
-/// An address, and where there is one, its port and the scope of IPv6.
+/// Writes an optional address, followed by its port and IPv6 scope.
 fn put_endpoint(w: &mut Writer, endpoint: Option<SocketAddr>) {
     w.address(endpoint.map(|endpoint| endpoint.ip()));
     let Some(endpoint) = endpoint else { return };
@@ -325,10 +326,9 @@ fn millis(age: Duration) -> u64 {
     u64::try_from(age.as_millis()).unwrap_or(NEVER - 1).min(NEVER - 1)
 }
 
-/// Peers are told in pieces of so many: half a frame, if packets of each were dropped for every
-/// reason that there is.
+/// This fills half a frame, even if every peer has drops of every cause.
 const PEERS_IN_PIECE: usize = 1_024;
-/// Two while keys are changed, and two of a change before that which is not over yet.
+/// Two during a key rotation, and two more from a previous rotation that has not finished.
 const TUNNELS_MAX: usize = 4;
 /// More than the nodes of the largest cluster.
 const PEERS_MAX: usize = 20_000;

@@ -1,4 +1,4 @@
-//! What a container is told, beside a model that is too simple to be wrong, read by hickory-proto.
+//! Compares the resolver's responses, parsed by hickory-proto, with a deliberately simple model.
 
 #![allow(clippy::unwrap_used)] // A test: see the lints of the workspace.
 
@@ -113,8 +113,7 @@ prop_compose! {
     }
 }
 
-/// Generates the names to ask for, as text: names of ours in all their forms, addresses, and
-/// others.
+/// Generates names to query: cluster names in all their forms, addresses and unrelated names.
 fn asked() -> impl Strategy<Value = String> {
     let plain = || {
         prop_oneof![
@@ -149,7 +148,7 @@ fn asked() -> impl Strategy<Value = String> {
     ]
 }
 
-/// Records as they are compared: owner, type, data, and seconds.
+/// A record as it is compared: owner, type, data and TTL.
 type Line = (String, String, u32);
 
 #[derive(Debug, PartialEq)]
@@ -159,7 +158,7 @@ enum Reply {
     Foreign,
 }
 
-/// The network map as lists that are walked from the beginning to the end.
+/// The network map as plain lists, which are searched from start to end.
 struct Model<'a> {
     services: &'a [ServicePart],
     endpoints: &'a [EndpointPart],
@@ -379,7 +378,7 @@ fn told(said: &Outcome) -> (Reply, Option<Message>) {
     (told, Some(answer))
 }
 
-/// Some of its letters in the other case.
+/// Flips the case of some letters.
 fn mixed(name: &str, seed: u64) -> String {
     let mix = |(at, letter): (usize, char)| {
         let is_upper = seed >> (at % 64) & 1 != 0;
@@ -477,7 +476,7 @@ proptest! {
     }
 }
 
-/// The head of an answer repeats the question as it came.
+/// Checks that a response echoes the question exactly.
 fn check_form(question: &Message, answer: &Message) {
     assert_eq!(answer.metadata.id, question.metadata.id);
     assert_eq!(answer.metadata.message_type, MessageType::Response);
@@ -489,7 +488,7 @@ fn check_form(question: &Message, answer: &Message) {
     assert_eq!(answer.edns.is_some(), question.edns.is_some());
 }
 
-/// By datagram it is the same, or it says that it was cut and holds only what is true.
+/// A UDP response is either the same, or is marked as truncated and holds only correct records.
 fn check_cut(question: &Message, bytes_max: usize, whole: &[u8], cut: &[u8]) {
     assert!(cut.len() <= bytes_max);
     let (of_whole, of_cut) = (Message::from_vec(whole).unwrap(), Message::from_vec(cut).unwrap());

@@ -1,9 +1,7 @@
-//! Networks as this node knows them, for whoever asks.
+//! Finds, lists, inspects and prunes the networks that this node knows, for the Docker API.
 //!
-//! Owns: finding networks and containers by what users type, lists, views, what is pruned.
-//! Does not know: how a network is made or joined.
-//! Invariant: a name that a network of the cluster has means that one; the node's own of the same
-//! name is reached by its id.
+//! If a cluster network and a local network have the same name, the name means the cluster's. The
+//! local one is still reachable by its ID.
 
 use base::Timestamp;
 use datapath::{AskedBy, LocalContainer, TunnelTo};
@@ -18,14 +16,14 @@ use super::NodeNetwork;
 #[derive(Clone, Debug)]
 pub enum KnownNetwork {
     Own(LocalNetwork),
-    /// The cluster's; this node takes part in it.
+    /// A cluster network that this node is on.
     Cluster(NetworkPart),
 }
 
-/// Selection of networks for a list. An empty field takes all.
+/// Selects networks for a list. An empty field matches all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NetworkFilter {
-    /// Beginnings of ids, and parts of names.
+    /// ID prefixes. `names` holds substrings of names.
     pub ids: Vec<String>,
     pub names: Vec<String>,
     pub drivers: Vec<String>,
@@ -34,11 +32,11 @@ pub struct NetworkFilter {
     pub scopes: Vec<String>,
     /// `custom` or `builtin`.
     pub types: Vec<String>,
-    /// `true`: only those that no container is on.
+    /// If `true`, only networks without containers.
     pub dangling: Option<bool>,
 }
 
-/// A network with what this node knows of it.
+/// A network, with what this node knows about it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NetworkView {
     pub network: LocalNetwork,
@@ -58,7 +56,7 @@ pub struct NetworkContainer {
     pub hardware: String,
     /// With prefix lengths.
     pub addresses: Vec<String>,
-    /// Later, and not by its service.
+    /// It was connected by a user, not by its service.
     pub connected: bool,
 }
 
@@ -105,7 +103,7 @@ impl NodeNetwork {
         own.chain(self.path.overlays().into_iter().map(KnownNetwork::Cluster)).collect()
     }
 
-    /// By id, by name, or by the beginning of an id.
+    /// Finds a network by ID, name or ID prefix.
     pub fn find(&self, text: &str) -> Result<KnownNetwork, Fault> {
         // Every start and stop asks by id, and the list of overlays waits for the data path.
         match text.parse().ok().and_then(|id| self.own.get(id)) {
@@ -147,7 +145,8 @@ impl NodeNetwork {
         }
     }
 
-    /// Each by itself: one that comes into use meanwhile stays, and the others go.
+    /// Removes each network separately, so one that comes into use meanwhile stays while the others
+    /// go.
     pub async fn prune(&self, filter: &PruneFilter) -> Result<Vec<String>, Fault> {
         let mut names = Vec::new();
         for network in self.own.recorded().iter().filter(|network| is_pruned(network, filter)) {
@@ -160,8 +159,7 @@ impl NodeNetwork {
         Ok(names)
     }
 
-    /// The container of this node that somebody means: by id, by name, or by the beginning of its
-    /// id.
+    /// Finds a local container by ID, name or ID prefix.
     pub fn find_container(&self, text: &str) -> Result<(String, LocalContainer), Fault> {
         let all = self.path.containers();
         let exact = |(id, container): &&(String, LocalContainer)| {
@@ -249,7 +247,7 @@ fn view(known: &KnownNetwork, containers: &[(String, LocalContainer)]) -> Networ
     NetworkView { network, in_use, vni, mtu, containers: Vec::new(), tunnels: Vec::new() }
 }
 
-/// Converts the network part that a node was told into a `LocalNetwork`.
+/// Converts a network from the network map into a `LocalNetwork`.
 fn as_network(part: &NetworkPart) -> LocalNetwork {
     let spec = NetworkSpec {
         name: part.name.clone(),

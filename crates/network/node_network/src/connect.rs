@@ -1,8 +1,7 @@
-//! Connecting a running container to a network, and disconnecting it.
+//! Connects a running container to a local network, and waits for connections to cluster networks
+//! to take effect.
 //!
-//! Owns: the order of the steps, and taking back what was half done.
-//! Does not know: links, addresses.
-//! Invariant: a container that could not be connected is as it was before.
+//! If connecting fails, the container is left as it was.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -16,7 +15,7 @@ use types::{Attachment, ErrorCode, Fault, LocalNetwork, NetworkId};
 
 use super::NodeNetwork;
 
-/// Addresses and aliases in a request to connect a container to a network.
+/// The addresses and aliases in a request to connect a container to a network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wishes {
     pub v4: Option<std::net::Ipv4Addr>,
@@ -25,8 +24,7 @@ pub struct Wishes {
 }
 
 impl Wishes {
-    /// # Errors
-    /// When an address is none, or an alias is no name.
+    /// Fails if an address or an alias is invalid.
     pub fn parse(ip: &str, ip6: &str, aliases: Vec<String>) -> Result<Self, Fault> {
         types::check_aliases("--alias", &aliases)?;
         Ok(Self { v4: parse("--ip", ip)?, v6: parse("--ip6", ip6)?, aliases })
@@ -41,7 +39,7 @@ fn parse<T: FromStr>(flag: &str, text: &str) -> Result<Option<T>, Fault> {
     if text.is_empty() { Ok(None) } else { text.parse().map(Some).map_err(bad) }
 }
 
-/// Result of each container's last attempt to be on its networks. Clones share it.
+/// The result of each container's last attempt to attach. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Attempts {
     failed: Arc<Mutex<BTreeMap<String, String>>>,
@@ -69,8 +67,8 @@ impl Attempts {
 }
 
 impl NodeNetwork {
-    /// Waits until a container is on a network, or is not any more, because somebody wanted it so;
-    /// gives the reason of the last failure when the time is over.
+    /// Waits until a container has been connected to a network, or disconnected from it. On
+    /// timeout, it returns the reason of the last failure.
     pub async fn until_connected(
         &self,
         id: &str,
@@ -92,7 +90,7 @@ impl NodeNetwork {
         }
     }
 
-    /// `true` if a container is on a network because somebody connected it.
+    /// Returns `true` if a user has connected the container to the network.
     fn is_connected(&self, id: &str, network: NetworkId) -> bool {
         let links = self.path.container(id).map(|container| container.links).unwrap_or_default();
         let connected = |end: &datapath::LocalLink| {
@@ -101,7 +99,7 @@ impl NodeNetwork {
         links.iter().any(connected)
     }
 
-    /// The container that somebody means, if it runs.
+    /// Finds a container by reference, and fails unless it is running.
     pub async fn running(
         &self,
         runtime: &impl Runtime,
@@ -122,7 +120,7 @@ impl NodeNetwork {
         }
     }
 
-    /// Connects a container to a network of the node's own.
+    /// Connects a container to a local network.
     pub async fn connect_own(
         &self,
         id: &str,

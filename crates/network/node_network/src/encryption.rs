@@ -1,9 +1,8 @@
-//! Keys and tunnels of encrypted networks, carried between those who know of them.
+//! Connects the node's WireGuard keys, the data path and netd.
 //!
-//! Owns: which keys this node has, telling netd of the tunnels and the data path of what is seen.
-//! Does not know: who encrypts, when peers are switched from one key to the next.
-//! Invariant: tunnels of an earlier daemon stand until the managers were heard, and the data path
-//! hears of a key before anybody else does.
+//! It creates the keys that the managers ask for, tells netd which tunnels to run, and reports
+//! their state back to the data path. The data path learns of a key before anyone else does. An
+//! earlier daemon's tunnels keep running until the managers have been heard.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,22 +18,22 @@ use types::NetworkMapUpdate;
 use super::{NodeNetwork, RETRY_PERIOD};
 use crate::keys::{DesiredKeys, Keys, NetworkKeys};
 
-/// This node's end of encrypted networks. Clones share everything.
+/// The node's key state. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(super) struct Encryption {
     files: NetworkKeys,
     wanted: Arc<Mutex<DesiredKeys>>,
     /// Keys that the data path was told; the lock allows one change at a time.
     told: Arc<tokio::sync::Mutex<Option<Keys>>>,
-    /// `true` once an update was carried out since this daemon began.
+    /// An update has been applied since this daemon started.
     informed: watch::Sender<bool>,
-    /// There is something new to be said of this node.
+    /// The node's description has changed.
     news: Arc<Notify>,
-    /// Keys are not what they should be.
+    /// The keys are not as desired yet.
     unsettled: Arc<Notify>,
 }
 
-/// Why the keeper looks.
+/// Why the loop woke up.
 enum Cause {
     Shutdown,
     Tunnels,
@@ -42,10 +41,10 @@ enum Cause {
     Time,
 }
 
-/// How it was when it was looked at last.
+/// The tunnels' state at the previous check.
 #[derive(Default)]
 struct LastObservation {
-    /// Which peers have been heard, by generation.
+    /// The peers with a handshake, by generation.
     heard: BTreeSet<(u32, types::NetworkKey)>,
     failed: BTreeSet<u32>,
 }
@@ -62,7 +61,7 @@ impl Encryption {
         }
     }
 
-    /// Notes what an update says; the keys must be settled then.
+    /// Records what an update asks for. The keys have to be synced afterwards.
     pub(super) fn learn(&self, update: &NetworkMapUpdate) -> bool {
         let wanted = match &update.own {
             Some(own) => DesiredKeys::Generation(own.encryption.generation),
@@ -88,17 +87,18 @@ impl Encryption {
 }
 
 impl NodeNetwork {
-    /// Until there is something new to be said of this node's data path.
+    /// Waits until the description of this node's data path has changed.
     pub async fn news(&self) {
         self.encryption.news.notified().await;
     }
 
-    /// Has the node described anew at once: managers refuse subnets that overlap its routes.
+    /// Has the node described again at once, because managers reject subnets that overlap its
+    /// routes.
     pub(super) fn announce_routes(&self) {
         self.encryption.news.notify_one();
     }
 
-    /// Makes the keys those that are wanted, and tells the data path.
+    /// Creates and removes keys as desired, and passes them to the data path.
     pub(super) async fn settle_keys(&self) -> Result<()> {
         let mut told = self.encryption.told.lock().await;
         let droppable = self.path.rotation().borrow().droppable.clone();
@@ -114,7 +114,7 @@ impl NodeNetwork {
         Ok(())
     }
 
-    /// Carries keys, tunnels and what is seen of them to where they are needed, until told to stop.
+    /// Keeps the keys, the tunnels and their reported state up to date until shutdown.
     pub async fn keep_encryption(&self, shutdown: impl Future<Output = ()> + Send) {
         let mut shutdown = std::pin::pin!(shutdown);
         let (mut tunnels, mut rotation) = (self.path.tunnels(), self.path.rotation());
@@ -162,7 +162,7 @@ impl NodeNetwork {
         }
     }
 
-    /// Tries to settle the network keys; `true` if that must be tried again.
+    /// Returns `true` if it has to be tried again.
     async fn try_to_settle(&self) -> bool {
         let settled = self.settle_keys().await;
         if let Err(error) = &settled {
@@ -172,7 +172,7 @@ impl NodeNetwork {
         settled.is_err()
     }
 
-    /// Tells netd which tunnels to serve; `true` if it knows of them now.
+    /// Tells netd which tunnels to run, and returns whether that worked.
     async fn tell_tunnels(&self, wanted: Vec<datapath::Tunnel>) -> bool {
         if wanted.is_empty() && !*self.encryption.informed.borrow() {
             // Those of an earlier daemon are needed until it is known that they are not.
@@ -192,7 +192,7 @@ impl NodeNetwork {
         }
     }
 
-    /// Tells the data path what is seen; whether that was something new.
+    /// Reports the tunnels' state to the data path, and returns whether it has changed.
     async fn look(&self, looked: &mut LastObservation) -> bool {
         let seen = match self.names.tunnels().await {
             Ok(seen) => seen,
@@ -263,8 +263,8 @@ fn from_netd(tunnel: netd::TunnelStatus) -> TunnelObservation {
     }
 }
 
-/// How often it is looked what became of the tunnels.
+/// How often the tunnels are checked.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
-/// The same while something changes, and for so long after.
+/// How often they are checked during a change, and for `BUSY_TIME` after it.
 const BUSY_PERIOD: Duration = Duration::from_millis(100);
 const BUSY_TIME: Duration = Duration::from_secs(5);

@@ -1,8 +1,6 @@
-//! A standalone container's wishes for one network.
+//! Validates a standalone container's settings for one network, with Docker's error messages.
 //!
-//! Owns: finding the network on this node, and checking the wishes, in docker's words.
-//! Does not know: which addresses are free; the managers.
-//! Invariant: no text that passes has white space, and no sysctl names another interface.
+//! No accepted string contains white space, and no sysctl can name another interface.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -17,13 +15,13 @@ use crate::{KnownNetwork, NodeNetwork};
 
 const IFNAME: &str = "com.docker.network.endpoint.ifname";
 const SYSCTLS: &str = "com.docker.network.endpoint.sysctls";
-/// Options outside this name space are notes for other programs, as labels are.
+/// Options without this prefix are notes for other programs, like labels.
 const DOCKERS_OPTIONS: &str = "com.docker.network.";
 
-/// Settings of a standalone container on one network.
+/// A standalone container's settings on one network.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Name or id, resolved at each attach.
+    /// A name or an ID, which is resolved at each attach.
     pub network: String,
     pub v4: Option<Ipv4Addr>,
     pub v6: Option<Ipv6Addr>,
@@ -41,13 +39,13 @@ pub struct Endpoint {
 pub struct Target {
     pub id: NetworkId,
     pub name: String,
-    /// The managers have to admit a container to it.
+    /// The managers have to allocate the container's addresses.
     pub of_cluster: bool,
 }
 
 impl NodeNetwork {
-    /// Finds a network without the managers. The node's own come first: a container stays on its
-    /// network when the node joins a cluster that has one of the same name.
+    /// Finds a network without the managers. Local networks come first, so that a container stays
+    /// on its network when the node joins a cluster that has one with the same name.
     pub fn find_target(&self, text: &str) -> Result<Target, Fault> {
         let own = self.own.all().into_iter().filter(|network| !network.swarm);
         let mut known: Vec<KnownNetwork> = own.map(KnownNetwork::Own).collect();
@@ -62,7 +60,7 @@ impl NodeNetwork {
         Ok(Target { id: found.id(), name: found.name().to_owned(), of_cluster })
     }
 
-    /// Refuses settings that can never work. `None`: the network is not known yet.
+    /// Rejects settings that can never work. `target` is `None` if the network is not known yet.
     pub fn check_endpoint(
         &self,
         endpoint: &Endpoint,
@@ -104,7 +102,7 @@ impl NodeNetwork {
         Err(Fault::new(ErrorCode::Invalid, format!("invalid endpoint settings:\n{list}")))
     }
 
-    /// Subnets of a network whose addresses this node gives out.
+    /// Returns the subnets of a network whose addresses this node allocates.
     fn own_nets(&self, id: NetworkId) -> Option<Vec<IpNet>> {
         match self.own.get(id) {
             Some(own) => Some(own.nets().collect()),
@@ -116,7 +114,7 @@ impl NodeNetwork {
 }
 
 impl Endpoint {
-    /// Faults that it has on any network.
+    /// Returns the problems that it would have on any network.
     fn problems(&self) -> Vec<String> {
         let mut all = Vec::new();
         let v6 = self.v6.filter(|v6| v6.is_unspecified() || v6.to_ipv4_mapped().is_some());
@@ -149,7 +147,7 @@ impl Endpoint {
         all
     }
 
-    /// The link that a checked endpoint asks for.
+    /// Returns the link that a validated endpoint asks for.
     pub(crate) fn link(&self, target: &Target) -> LocalLink {
         let sysctls = self.driver_options.get(SYSCTLS).into_iter().flat_map(|all| all.split(','));
         LocalLink {

@@ -1,7 +1,6 @@
-//! The networks, addresses and ports that a container has now.
+//! Describes a container's current networks, addresses and ports, for `inspect`.
 //!
-//! Owns: their view. Does not know: what was asked for.
-//! Invariant: reading waits neither for the kernel nor for the managers.
+//! This waits neither for the kernel nor for the managers.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -12,7 +11,7 @@ use types::{Family, HostPort, NetworkId};
 
 use crate::NodeNetwork;
 
-/// Network state of a running container.
+/// The network state of a running container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetworkFacts {
     pub netns: PathBuf,
@@ -27,7 +26,7 @@ pub struct EndpointFacts {
     pub network: NetworkId,
     pub network_name: String,
     pub endpoint_id: String,
-    /// Empty where the container has none of its own.
+    /// Empty if the container has no MAC address of its own.
     pub mac: String,
     /// Addresses with their prefix lengths.
     pub v4: Option<(IpAddr, u8)>,
@@ -37,7 +36,7 @@ pub struct EndpointFacts {
 }
 
 impl NodeNetwork {
-    /// `None`: the container is not attached.
+    /// Returns `None` if the container is not attached.
     pub fn facts(&self, id: &str) -> Option<NetworkFacts> {
         let container = self.path.container(id)?;
         let bare = LocalLink { network: container.linkless, ..LocalLink::default() };

@@ -1,8 +1,8 @@
-//! This node's guests: as the managers tell of them, beside what is attached here.
+//! Compares this node's external endpoints in the network map with the containers that are attached
+//! here.
 //!
-//! Owns: reading them off the network map, and finding those that differ.
-//! Does not know: how the managers are asked. Invariant: a node is told of every network that it
-//! has a guest on, so the map shows whatever a crash or a late request left with the managers.
+//! A node receives every network on which it has an external endpoint. The map therefore reveals
+//! whatever a crash or a late request has left with the managers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use types::{Attachment, EndpointPart, Guest, NetworkId, NetworkMapUpdate, NodeId
 
 use crate::NodeNetwork;
 
-/// Endpoints of this node that belong to no service, as far as the map is carried out.
+/// This node's endpoints that belong to no service, as of the last applied update.
 #[derive(Debug, Default)]
 pub(crate) struct ToldGuests {
     /// `None` until the managers have been heard.
@@ -21,7 +21,7 @@ pub(crate) struct ToldGuests {
 }
 
 impl ToldGuests {
-    /// Takes an update in; `true` if somebody may wait for it.
+    /// Applies an update, and returns `true` if someone may be waiting for it.
     pub(crate) fn learn(&mut self, update: &NetworkMapUpdate) -> bool {
         if update.full {
             *self = Self::default();
@@ -42,7 +42,8 @@ impl ToldGuests {
 }
 
 impl NodeNetwork {
-    /// Waits until data path and names know this version of a guest. The caller bounds the wait.
+    /// Waits until the data path and DNS know this version of an external endpoint. The caller sets
+    /// the timeout.
     pub async fn until_told(&self, guest: &Guest) {
         let is_told = |told: &ToldGuests| {
             told.index >= guest.version
@@ -51,7 +52,7 @@ impl NodeNetwork {
         drop(self.guests.subscribe().wait_for(is_told).await);
     }
 
-    /// Networks on which the managers have a guest.
+    /// Returns the networks on which the managers have this external endpoint.
     pub fn told_networks(&self, id: TaskId) -> Vec<NetworkId> {
         let told = self.guests.borrow();
         told.endpoints
@@ -61,7 +62,7 @@ impl NodeNetwork {
             .collect()
     }
 
-    /// Guests that the managers have otherwise than they are attached here.
+    /// Returns the external endpoints whose record differs from what is attached here.
     pub fn stale_guests(&self) -> BTreeSet<TaskId> {
         let mut stale = BTreeSet::new();
         let told = self.guests.borrow();

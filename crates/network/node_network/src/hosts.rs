@@ -1,7 +1,7 @@
-//! Lines of a standalone container's `/etc/hosts`.
+//! Builds the `/etc/hosts` entries of a standalone container: its links, its own name, and entries
+//! from the host.
 //!
-//! Owns: those for its links, for itself, and those that it takes from the host.
-//! Does not know: the file. Invariant: the lines of the loopback are the runtime's to write.
+//! The runtime writes the loopback entries.
 
 use std::net::IpAddr;
 
@@ -13,7 +13,7 @@ use crate::{NodeNetwork, StandaloneNetwork};
 const HOSTS_FILE: &str = "/etc/hosts";
 
 impl NodeNetwork {
-    /// The lines after those of `--add-host`, in docker's order.
+    /// Returns the lines that follow those of `--add-host`, in Docker's order.
     pub(crate) async fn host_lines(
         &self,
         wanted: &StandaloneNetwork,

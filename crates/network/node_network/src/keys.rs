@@ -1,10 +1,8 @@
-//! This node's keys for encrypted networks.
+//! Stores this node's WireGuard keys for encrypted networks.
 //!
-//! Owns: `network-key-GENERATION` in a directory of their own (0700), each 0600: made once, kept
-//! over restarts, removed when not needed any more.
-//! Does not know: which generation is right, who encrypts.
-//! Invariant: a private key is made here, is read by whoever encrypts, and leaves the node in no
-//! message and no log.
+//! Each key is a file `network-key-GENERATION` with mode 0600, in a directory with mode 0700. It is
+//! generated once, survives restarts, and is removed when it is no longer needed. A private key
+//! never leaves the node, in a message or in a log.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -17,22 +15,22 @@ use tunnel::PrivateKey;
 use types::NetworkKey;
 use zeroize::Zeroizing;
 
-/// The keys of this node by generation.
+/// This node's keys, by generation.
 pub(crate) type Keys = BTreeMap<u32, TunnelKey>;
 
 /// Which keys a node should have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum DesiredKeys {
-    /// Those that it has: it has not been told yet.
+    /// The managers have not been heard yet, so it keeps the keys that it has.
     #[default]
     Untold,
-    /// It is in no cluster.
+    /// The node is in no cluster.
     None,
-    /// That of this generation, and the one before until it is dropped.
+    /// This generation's key, and the previous one until it is dropped.
     Generation(u32),
 }
 
-/// The directory.
+/// The directory of the keys.
 #[derive(Clone, Debug)]
 pub(crate) struct NetworkKeys(PathBuf);
 
@@ -41,12 +39,12 @@ impl NetworkKeys {
         Self(dir)
     }
 
-    /// Where a generation's private half is, or would be.
+    /// Returns the path of a generation's private key.
     pub(crate) fn file(&self, generation: u32) -> PathBuf {
         self.0.join(format!("{PREFIX}{generation}"))
     }
 
-    /// Makes and removes keys until there are those that are wanted; gives them.
+    /// Creates and removes keys until the desired ones exist, and returns them.
     pub(crate) fn settle(&self, wanted: DesiredKeys, droppable: &BTreeSet<u32>) -> Result<Keys> {
         let generations = self.generations()?;
         let (keep, make) = match wanted {
@@ -79,7 +77,7 @@ impl NetworkKeys {
         Ok(keys)
     }
 
-    /// Of all files that are there.
+    /// Lists the generations that have a file.
     fn generations(&self) -> Result<BTreeSet<u32>> {
         let entries = match fs::read_dir(&self.0) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(BTreeSet::new()),
@@ -121,7 +119,7 @@ fn public_of(key: &PrivateKey, private: PathBuf) -> TunnelKey {
 }
 
 const PREFIX: &str = "network-key-";
-/// More than a key's text.
+/// More than the length of a key file.
 const TEXT_BYTES_MAX: usize = 64;
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
-//! The network of this node as its agent sees it: the data path and the names, as one.
+//! A node's networking as the rest of the daemon sees it: the data path and netd's DNS behind one
+//! interface.
 //!
-//! Owns: the order in which the two learn of a change, and carrying what one says to the other.
-//! Does not know: netlink, resolvers. Invariant: a name is given out once the data path leads where
-//! it says, and not any more once its task leaves; a container starts once its names are served.
+//! [`NodeNetwork`] applies each change to both in the right order, and passes on what either
+//! reports. A name resolves only once the data path leads to its address, and stops resolving
+//! before its task is removed. A container starts only after its resolver is running.
 
 mod api;
 mod attach;
@@ -51,27 +52,27 @@ use encryption::Encryption;
 use keys::NetworkKeys;
 use own::OwnNetworks;
 
-/// How often ports that a program of the host holds are asked for again.
+/// How often ports that another process holds are retried.
 const RESERVE_PERIOD: Duration = Duration::from_secs(2);
-/// Wait before a step between the two is tried again.
+/// The delay before a failed step is retried.
 const RETRY_PERIOD: Duration = Duration::from_millis(200);
 const HOST_RESOLV_CONF: &str = "/etc/resolv.conf";
 
-/// Options that the network of a node is opened with.
+/// The settings for opening a node's network.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub data_dir: PathBuf,
     pub run_dir: PathBuf,
-    /// Where the keys of encrypted networks are.
+    /// The directory of the keys for encrypted networks.
     pub keys_dir: PathBuf,
-    /// Tells what this daemon made from what others did.
+    /// Distinguishes this daemon's state from that of others on the host.
     pub instance: String,
     pub encryption: EncryptionMode,
-    /// Version and commit of this program.
+    /// The version and commit of this binary.
     pub build: String,
 }
 
-/// Event that the data path or netd reports by itself, or the shutdown.
+/// An event from the data path or netd, or the shutdown.
 enum Cause {
     Shutdown,
     Resolvers,
@@ -79,7 +80,7 @@ enum Cause {
     Conditions,
 }
 
-/// The network of this node. Clones share everything.
+/// The network of this node. Clones share the same state.
 #[derive(Clone)]
 pub struct NodeNetwork {
     path: DataPath,
@@ -93,27 +94,25 @@ pub struct NodeNetwork {
     address: watch::Sender<Option<IpAddr>>,
     own: OwnNetworks,
     encryption: Encryption,
-    /// Names on the node's own networks that the resolver was told.
+    /// The names on local networks that were last sent to netd.
     told: Arc<tokio::sync::Mutex<Option<NetworkMapUpdate>>>,
     /// Results of the containers' last attempts to be on their networks.
     attempts: connect::Attempts,
-    /// `true` while a manager is heard.
+    /// `true` while the node is in contact with a manager.
     contact: watch::Sender<bool>,
-    /// Of the last update.
+    /// The index of the last update.
     index: Arc<AtomicU64>,
-    /// This node's guests, as the managers tell of them.
+    /// This node's external endpoints, as the managers report them.
     guests: watch::Sender<guests::ToldGuests>,
     /// One reservation of ports at a time, so that an earlier set never follows a later one.
     reserving: Arc<tokio::sync::Mutex<()>>,
-    /// One change at a time, for both.
+    /// Serializes changes to the data path and netd.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl NodeNetwork {
-    /// Takes over what an earlier daemon left.
-    ///
-    /// # Errors
-    /// When the kernel refuses something that every container needs, or netd does not start.
+    /// Adopts what an earlier daemon left. Fails if the kernel lacks something that every container
+    /// needs, or if netd does not start.
     pub async fn open(options: Options) -> Result<Self> {
         // Side by side with what needs it.
         let lacking = tokio::task::spawn_blocking(datapath::lacking);
@@ -155,7 +154,8 @@ impl NodeNetwork {
         Ok(this)
     }
 
-    /// For the agent, which tells the managers of bad paths and says whether it hears them.
+    /// Returns the channels through which the agent reports bad paths, and says whether it is in
+    /// contact with the managers.
     pub fn path_links(&self) -> PathLinks {
         PathLinks { bad: self.path.bad_paths(), contact: self.contact.clone() }
     }
@@ -174,7 +174,7 @@ impl NodeNetwork {
         self.path.set_address(address).await
     }
 
-    /// Keeps containers from what managers listen on.
+    /// Blocks containers from the managers' ports.
     pub async fn set_managers(&self, managers: BTreeSet<SocketAddr>) -> Result<(), RuntimeError> {
         self.path.set_managers(managers).await
     }
@@ -185,7 +185,7 @@ impl NodeNetwork {
         self.path.survey(address).await
     }
 
-    /// Removes every trace, when no container needs it.
+    /// Removes every trace of the node's networking, once no container needs it.
     pub async fn remove_all(&self) -> Result<(), RuntimeError> {
         if let Err(error) = self.names.stop().await {
             tracing::warn!(error = %chain(&error), "netd goes on");
@@ -193,8 +193,7 @@ impl NodeNetwork {
         self.path.remove_all().await
     }
 
-    /// Carries between the two what they learn by themselves, until shutdown: where resolvers
-    /// listen, which ports must be reserved, which of them could not be had.
+    /// Passes resolver ports and port reservations between the data path and netd until shutdown.
     pub async fn keep(
         self,
         conditions: watch::Sender<Vec<Condition>>,
@@ -239,7 +238,7 @@ impl NodeNetwork {
         }
     }
 
-    /// Another netd holds the resolvers now: every container is led to its new port.
+    /// Redirects every container to its new resolver port, after netd has been replaced.
     async fn lead_to(&self, ports: &netd::Ports) -> bool {
         for (id, port) in &ports.by_container {
             if let Err(error) = self.path.set_resolver(id, *port).await {
@@ -257,7 +256,7 @@ impl NodeNetwork {
         }
     }
 
-    /// Reserves what the data path publishes; returns what others hold, or `None` on a failure.
+    /// Reserves the published ports. Returns those that other processes hold, or `None` on failure.
     async fn reserve(&self) -> Option<Vec<PortBinding>> {
         let _reserving = self.reserving.lock().await;
         let all = self.path.reservations().borrow().clone();
@@ -293,7 +292,7 @@ impl NodeNetwork {
         Some(missing)
     }
 
-    /// It is on internal networks only, and nothing is published of it.
+    /// Returns `true` if the container is only on internal networks and publishes no ports.
     fn without_a_way_out(&self, container: &LocalContainer) -> bool {
         let parts = self.parts();
         let is_internal = |end: &LocalLink| {
@@ -329,14 +328,14 @@ impl NodeNetwork {
         parts.extend(update.networks.iter().map(|part| (part.id, part.clone())));
     }
 
-    /// Networks of the container that the cluster has and each node makes for itself.
+    /// Returns the container's networks that the cluster defines, but each node creates locally.
     fn of_nodes(&self, networks: &[NetworkId]) -> Vec<NetworkPart> {
         let parts = self.parts();
         let all = networks.iter().filter_map(|id| parts.as_ref()?.get(id));
         all.filter(|part| part.driver.is_of_nodes()).cloned().collect()
     }
 
-    /// Makes what the container needs of networks that this node has for itself.
+    /// Creates the local networks that the container needs.
     async fn ensure_local(&self, networks: Vec<NetworkId>) -> Result<(), Fault> {
         if networks.contains(&NetworkId::BRIDGE) {
             self.ensure_bridge().await?;
@@ -347,8 +346,8 @@ impl NodeNetwork {
         Ok(())
     }
 
-    /// Serves those again that were served before it was known which of their networks have no way
-    /// out: after a start, until the managers have been heard.
+    /// Reconfigures resolvers that were started before it was known which networks are internal,
+    /// which happens after a restart until the managers have been heard.
     async fn serve_changed(&self) {
         let served = self.served.lock().unwrap_or_else(PoisonError::into_inner).clone();
         for (id, is_closed) in served {
@@ -390,7 +389,7 @@ impl NodeNetwork {
         Ok(attached)
     }
 
-    /// Serves the names of one whose networks have changed.
+    /// Reconfigures the resolver of a container whose networks have changed.
     async fn serve_again(&self, id: &str) -> Result<(), RuntimeError> {
         let Some(container) = self.path.container(id) else {
             return Err(RuntimeError::NoContainer { id: id.to_owned() });
@@ -405,7 +404,7 @@ impl NodeNetwork {
         released.map_err(|error| failed("stop serving names", &error))
     }
 
-    /// Serves the container's names; answers on which port.
+    /// Starts the container's resolver, and returns its port.
     async fn serve(
         &self,
         id: &str,
@@ -440,12 +439,12 @@ impl NodeNetwork {
     }
 }
 
-/// A host without the file has no resolver: then only our names are known.
+/// A host without the file has no upstream servers, so only Shoal's own names resolve.
 async fn host_resolvers() -> String {
     tokio::fs::read_to_string(HOST_RESOLV_CONF).await.unwrap_or_default()
 }
 
-/// In the order in which names are looked for.
+/// Returns the networks in the order in which names are looked up.
 fn networks_of(container: &LocalContainer) -> impl Iterator<Item = NetworkId> {
     container.links.iter().filter_map(|end| end.network)
 }
@@ -529,7 +528,7 @@ fn failed(step: &'static str, error: &netd::ClientError) -> RuntimeError {
     RuntimeError::Failed { step, problem: chain(error).to_string() }
 }
 
-/// Conditions that the data path finds.
+/// The conditions that the data path reports.
 const OF_NETWORK: &[ConditionCode] = &[
     ConditionCode::PortTaken,
     ConditionCode::FirewallDrops,
@@ -537,7 +536,8 @@ const OF_NETWORK: &[ConditionCode] = &[
     ConditionCode::ClearText,
 ];
 
-/// Puts `found` in the place of the conditions of these codes; whether that changed anything.
+/// Replaces the conditions that have these codes with `found`, and returns whether anything
+/// changed.
 pub fn set_conditions(
     known: &mut Vec<Condition>,
     codes: &[ConditionCode],
@@ -552,7 +552,7 @@ pub fn set_conditions(
     changed
 }
 
-/// Another program, though it calls itself by the same version, is another build.
+/// A different binary is a different build, even if it has the same version.
 fn build(version: &str) -> Result<String> {
     let meta = std::fs::metadata("/proc/self/exe").context("this program")?;
     let changed = meta.modified().context("this program")?;

@@ -1,9 +1,8 @@
-//! What the resolver is told beside what the managers say.
+//! Sends netd the DNS names of local networks, and removes departing endpoints from DNS before the
+//! data path drops them.
 //!
-//! Owns: names on networks that the node has for itself, each container by its names and aliases;
-//! and what of an update is told ahead of the data path.
-//! Does not know: questions. Invariant: what it was told last is what was so when somebody looked
-//! last; every change of who is on a network looks.
+//! Containers are known by their names and aliases. Every change to a network's members triggers a
+//! comparison with what netd was sent last.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,8 +14,8 @@ use types::{EndpointPart, LocalNetwork, NetworkId, NetworkMapUpdate, NetworkPart
 use super::NodeNetwork;
 
 impl NodeNetwork {
-    /// Tells the resolver, if something has changed. Names that cannot be told now are told with
-    /// the next change; addresses work without.
+    /// Sends netd the local names if they have changed. After a failure they are sent with the next
+    /// change, and addresses work meanwhile.
     pub(super) async fn tell_names(&self) {
         let mut told = self.told.lock().await;
         let now = network_map(&self.own.recorded(), &self.path.containers());
@@ -34,13 +33,13 @@ impl NodeNetwork {
 }
 
 impl NodeNetwork {
-    /// A container is on a network of the node's own.
+    /// Returns `true` if the container is on a local network.
     pub(super) fn is_on_own(&self, id: &str) -> bool {
         let container = self.path.container(id).unwrap_or_default();
         super::networks_of(&container).any(|network| self.own.get(network).is_some())
     }
 
-    /// A container has come, or is otherwise than before.
+    /// Call this after a container has been added or changed.
     pub(super) async fn tell_names_of(&self, id: &str) {
         if self.is_on_own(id) {
             self.tell_names().await;
@@ -48,8 +47,8 @@ impl NodeNetwork {
     }
 }
 
-/// Extracts the endpoints that a change takes away, without those that it replaces; `None` if there
-/// are none, or if the whole network map is told.
+/// Extracts the endpoints that an update removes rather than replaces. Returns `None` if there are
+/// none, or for a full update.
 pub(super) fn departures(update: &NetworkMapUpdate) -> Option<NetworkMapUpdate> {
     if update.full {
         return None;
@@ -67,7 +66,7 @@ pub(super) fn departures(update: &NetworkMapUpdate) -> Option<NetworkMapUpdate> 
     (!departures.is_empty()).then_some(departures)
 }
 
-/// Without networks that this node makes for itself: it knows who is on them.
+/// Leaves out the networks that this node creates locally, because it knows their members itself.
 pub(super) fn of_overlays(update: &NetworkMapUpdate) -> Cow<'_, NetworkMapUpdate> {
     if !update.networks.iter().any(|part| part.driver.is_of_nodes()) {
         return Cow::Borrowed(update);
@@ -77,7 +76,7 @@ pub(super) fn of_overlays(update: &NetworkMapUpdate) -> Cow<'_, NetworkMapUpdate
     Cow::Owned(update)
 }
 
-/// The update that leads from one full map to the next; `None` when their networks differ.
+/// Returns the update from one full map to the next, or `None` if their networks differ.
 fn difference(told: &NetworkMapUpdate, now: &NetworkMapUpdate) -> Option<NetworkMapUpdate> {
     let key = |part: &EndpointPart| (part.network, part.task);
     let mut gone: BTreeMap<_, _> = told.endpoints.iter().map(|part| (key(part), part)).collect();
@@ -88,7 +87,7 @@ fn difference(told: &NetworkMapUpdate, now: &NetworkMapUpdate) -> Option<Network
     (told.networks == now.networks).then_some(change)
 }
 
-/// Everything of it: there is little.
+/// Builds the full map of the local networks, which is small.
 fn network_map(
     networks: &[LocalNetwork],
     containers: &[(String, datapath::LocalContainer)],

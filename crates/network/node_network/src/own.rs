@@ -1,9 +1,7 @@
-//! The list of networks that the node has for itself.
+//! Creates and removes the node's local networks, and stores their list on disk.
 //!
-//! Owns: what is in the list, that it is on disk, which of it is in the kernel.
-//! Does not know: who is on a network; how one is made.
-//! Invariant: a network is in the kernel before it is in the list, and out of the list after it is
-//! out of the kernel; so what is listed works, whenever the daemon ends.
+//! A network is created in the kernel before it is listed, and is unlisted only after it has been
+//! removed there. Every listed network therefore works, whenever the daemon exits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,12 +17,12 @@ use types::{
 
 use super::NodeNetwork;
 
-/// Networks of the node's own. Clones share everything.
+/// The node's local networks. Clones share the same state.
 #[derive(Clone, Debug)]
 pub(crate) struct OwnNetworks {
     db: Arc<NetworkDb>,
     all: Arc<Mutex<BTreeMap<NetworkId, LocalNetwork>>>,
-    /// One change at a time.
+    /// Serializes changes.
     changing: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -42,7 +40,7 @@ impl OwnNetworks {
         self.lock().get(&id).cloned()
     }
 
-    /// Those that somebody made, and what is known of the predefined bridge.
+    /// Returns the networks that users created, and the stored state of the default bridge.
     pub(super) fn recorded(&self) -> Vec<LocalNetwork> {
         self.lock().values().cloned().collect()
     }
@@ -65,7 +63,7 @@ impl OwnNetworks {
         ))
     }
 
-    /// A network that is made of this configuration.
+    /// Returns a network that was created from this configuration.
     fn user_of(&self, config: &str) -> Option<String> {
         let all = self.lock();
         let uses = |network: &&LocalNetwork| network.spec.config_from.eq_ignore_ascii_case(config);
@@ -96,10 +94,8 @@ fn predefined() -> [LocalNetwork; 3] {
 }
 
 impl NodeNetwork {
-    /// Makes a network of the node's own.
-    ///
-    /// # Errors
-    /// When its name, its subnet or its link is taken, or the kernel cannot do it.
+    /// Creates a local network. Fails if its name, subnet or link is taken, or if the kernel does
+    /// not support it.
     pub async fn create_own(
         &self,
         mut spec: NetworkSpec,
@@ -127,10 +123,9 @@ impl NodeNetwork {
         self.plan_and_make(spec, id, now, false).await
     }
 
-    /// This node's part of a network of the cluster that each node makes for itself.
-    ///
-    /// # Errors
-    /// When the configuration that it is made of is not here, or the kernel cannot do it.
+    /// Creates this node's instance of a network that the cluster defines, but each node creates
+    /// locally. Fails if its configuration network is missing here, or if the kernel does not
+    /// support it.
     pub(super) async fn ensure_of_cluster(&self, part: &NetworkPart) -> Result<(), Fault> {
         let _changing = self.own.changing.lock().await;
         if let Some(known) = self.own.get(part.id) {
@@ -148,8 +143,8 @@ impl NodeNetwork {
         self.plan_and_make(spec, part.id, SystemClock::new().now(), true).await
     }
 
-    /// Takes away this node's parts of networks that it takes no part in any more, unless a
-    /// container is still on them. Before the managers have been heard it may take part in all.
+    /// Removes this node's instances of networks that it has left, unless a container is still on
+    /// them. Nothing is removed before the managers have been heard.
     pub(super) async fn release_of_cluster(&self) {
         let _changing = self.own.changing.lock().await;
         let parts = self.parts().as_ref().map(|parts| parts.keys().copied().collect());
@@ -183,7 +178,7 @@ impl NodeNetwork {
         self.make(LocalNetwork { id, created, spec, subnets, swarm }).await
     }
 
-    /// Puts it into the kernel, which has nothing of a configuration.
+    /// A configuration network has nothing in the kernel.
     async fn lay(&self, network: &LocalNetwork) -> Result<(), Fault> {
         match network.spec.config_only {
             true => Ok(()),
@@ -204,10 +199,7 @@ impl NodeNetwork {
         Ok(())
     }
 
-    /// Removes a network that no container is on.
-    ///
-    /// # Errors
-    /// When it is in use, or one that every node has.
+    /// Removes a network. Fails if it is in use or predefined.
     pub async fn remove_own(&self, network: &LocalNetwork) -> Result<(), Fault> {
         let name = &network.spec.name;
         if network.id.is_predefined() {
@@ -237,7 +229,7 @@ impl NodeNetwork {
         Ok(())
     }
 
-    /// The predefined bridge is made when the first container needs it.
+    /// The default bridge is created when the first container needs it.
     pub(super) async fn ensure_bridge(&self) -> Result<(), Fault> {
         let _changing = self.own.changing.lock().await;
         match self.own.get(NetworkId::BRIDGE) {
@@ -250,8 +242,8 @@ impl NodeNetwork {
         }
     }
 
-    /// Puts into the kernel what was listed when the daemon ended. The predefined bridge only
-    /// where a container is on it.
+    /// Recreates the stored networks in the kernel, the default bridge only if a container is on
+    /// it.
     pub(super) async fn recall_own(&self) -> Result<(), interfaces::runtime::RuntimeError> {
         let containers = self.path.containers();
         let bridged = containers
@@ -264,7 +256,7 @@ impl NodeNetwork {
         self.path.set_local(networks).await
     }
 
-    /// Takes the predefined bridge out of the kernel when no container is on it.
+    /// Removes the default bridge from the kernel if no container is on it.
     pub async fn release_bridge(&self) {
         let _changing = self.own.changing.lock().await;
         // With a container on it, it stays.

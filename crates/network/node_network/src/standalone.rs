@@ -1,8 +1,8 @@
-//! Attaching and detaching standalone containers.
+//! Attaches and detaches standalone containers on this node: first the data path, then ports and
+//! DNS.
 //!
-//! Owns: the order of data path, ports and names, and taking back what was half done.
-//! Does not know: the managers; addresses on the cluster's networks come with the request.
-//! Invariant: when a call returns, names resolve and ports answer, or all is as it was before.
+//! When a call returns, either names resolve and ports respond, or everything is as it was before.
+//! Addresses on cluster networks come with the request.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -15,14 +15,14 @@ use types::{DnsConfig, ErrorCode, Fault, NetworkId, is_servable_name};
 use crate::facts::mac_text;
 use crate::{Endpoint, NodeNetwork, Target, host_resolvers, networks_of};
 
-/// Network settings of a standalone container.
+/// The network settings of a standalone container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StandaloneNetwork {
     pub id: String,
     pub name: String,
     pub hostname: String,
     pub domainname: String,
-    /// The first is the primary one. Empty: the loopback only.
+    /// The first is the primary one. Without any, the container has only loopback.
     pub endpoints: Vec<Endpoint>,
     pub ports: Vec<PortRequest>,
     /// Lines for `/etc/hosts`, as `name:address`.
@@ -31,12 +31,12 @@ pub struct StandaloneNetwork {
 }
 
 impl NodeNetwork {
-    /// The address that `host-gateway` stands for.
+    /// Returns the address that `host-gateway` stands for.
     pub fn host_gateway(&self) -> std::net::Ipv4Addr {
         self.path.host_gateway()
     }
 
-    /// The standalone container with this id, if it is attached.
+    /// Returns the standalone container with this ID, if it is attached.
     pub fn standalone(&self, id: &str) -> Option<LocalContainer> {
         self.path.container(id).filter(|container| container.standalone)
     }
@@ -46,7 +46,8 @@ impl NodeNetwork {
         all.filter(|(_, container)| container.standalone).map(|(id, _)| id).collect()
     }
 
-    /// Checks the settings and turns them into links; `targets` has the network of each endpoint.
+    /// Validates the settings and turns them into links. `targets` has the network of each
+    /// endpoint.
     pub fn outline(
         &self,
         wanted: &StandaloneNetwork,
@@ -80,7 +81,7 @@ impl NodeNetwork {
         Ok(outline)
     }
 
-    /// Brings a container to its outline. Calls for one container must not overlap.
+    /// Applies a container's plan. Calls for the same container must not overlap.
     pub async fn attach_standalone(
         &self,
         wanted: &StandaloneNetwork,
@@ -111,7 +112,7 @@ impl NodeNetwork {
         Ok(ContainerSetup { netns, hosts, resolv_conf: Some(resolv_conf), host_ports })
     }
 
-    /// Reserves the container's ports, serves names to it, and gives out its own.
+    /// Reserves the container's ports, starts its resolver, and publishes its names.
     async fn publish(
         &self,
         id: &str,
@@ -158,7 +159,7 @@ impl NodeNetwork {
         self.serve_again(&wanted.id).await.map_err(internal)
     }
 
-    /// Removes the container's namespace; its names, addresses and ports are free afterwards.
+    /// Removes the container's namespace, which frees its names, addresses and ports.
     pub async fn detach_standalone(&self, id: &str) -> Result<(), Fault> {
         let Some(container) = self.standalone(id) else { return Ok(()) };
         // First: after a crash in between nobody would know that netd still holds the namespace.
@@ -171,7 +172,7 @@ impl NodeNetwork {
         released.map_err(internal)
     }
 
-    /// Takes a container off all networks of the cluster but those in `kept`.
+    /// Disconnects a container from all cluster networks except those in `kept`.
     pub async fn part_from_cluster(&self, id: &str, kept: Vec<NetworkId>) -> Result<(), Fault> {
         let leaves = move |end: &LocalLink| {
             end.asked_by == AskedBy::Managers && end.network.is_some_and(|id| !kept.contains(&id))
@@ -185,7 +186,8 @@ impl NodeNetwork {
     }
 }
 
-/// Refuses networks that a container cannot be on at once, or come to from where it is.
+/// Rejects networks that a container cannot be on at the same time, or cannot switch to from its
+/// current ones.
 fn check_together(
     name: &str,
     targets: &[Target],

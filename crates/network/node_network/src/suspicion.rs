@@ -1,8 +1,8 @@
-//! A node that hears no manager suspects those of its peers that do not answer.
+//! Keeps new connections away from silent peers while this node is out of contact with the
+//! managers.
 //!
-//! Owns: when silence counts, and telling the data path and the names of it.
-//! Does not know: how peers are asked, what becomes of a suspected one's connections.
-//! Invariant: nobody is suspected while a manager is heard: then it is the managers who judge.
+//! As long as a manager is reachable, no peer is suspected, because the managers decide which nodes
+//! are down.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -12,16 +12,16 @@ use types::EndpointPart;
 
 use super::{NodeNetwork, RETRY_PERIOD};
 
-/// Suspicions that have been carried out.
+/// The suspicions that are in effect.
 #[derive(Default)]
 struct AppliedSuspicions {
     suspected: BTreeSet<u32>,
-    /// Changed endpoints that the resolver has not been told yet.
+    /// The changed endpoints that have not been sent to netd yet.
     owed: Vec<EndpointPart>,
 }
 
 impl NodeNetwork {
-    /// Suspects and stops suspecting, until told to stop.
+    /// Applies and lifts suspicions until shutdown.
     pub async fn suspect(&self, shutdown: impl Future<Output = ()> + Send) {
         let mut shutdown = std::pin::pin!(shutdown);
         let (mut silence, mut contact) = (self.path.silence(), self.contact.subscribe());

@@ -1,8 +1,7 @@
-//! What is to be sent, until it is worth a call.
+//! Batches outgoing messages, so that many are sent with one system call.
 //!
-//! Owns: messages back to back, in runs of equal size to one peer.
-//! Does not know: what a message says.
-//! Invariant: messages leave in the order in which they were added.
+//! Messages are stored back to back, in runs of equal size to the same peer, as UDP segmentation
+//! offload requires. They are sent in the order in which they were added.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,20 +11,20 @@ use crate::counters::{Counters, DropCause};
 use crate::peer::Peer;
 use crate::udp::Socket;
 
-/// Messages that wait to be sent.
+/// Messages that are waiting to be sent.
 pub(crate) struct Batch {
     buffer: Vec<u8>,
     used: usize,
     runs: Vec<Run>,
 }
 
-/// Messages that go in one call.
+/// Messages that are sent with one system call.
 struct Run {
     peer: Option<Arc<Peer>>,
     to: SocketAddr,
     begin: usize,
     end: usize,
-    /// Bytes of each but the last.
+    /// The size of each message except the last.
     size: usize,
     count: usize,
     closed: bool,
@@ -36,12 +35,13 @@ impl Batch {
         Self { buffer: vec![0; CAPACITY], used: 0, runs: Vec::with_capacity(RUNS_MAX) }
     }
 
-    /// `true` if the batch should be sent before more is added.
+    /// Returns `true` if the batch should be sent before more is added.
     pub(crate) fn is_full(&self) -> bool {
         self.used >= FULL || self.runs.len() >= RUNS_MAX
     }
 
-    /// Room for a message around `length` bytes; what waits is sent first when there is none.
+    /// Returns space for a message with `length` bytes of payload. If there is none, the batch is
+    /// sent first.
     pub(crate) fn room(
         &mut self,
         length: usize,
@@ -55,7 +55,7 @@ impl Batch {
         &mut self.buffer[self.used..]
     }
 
-    /// The next message stands in the room, with this length, and carries data for a peer.
+    /// Commits the data message that was written into the reserved space.
     pub(crate) fn add(&mut self, peer: &Arc<Peer>, to: SocketAddr, length: usize) {
         let begin = self.used;
         self.used += length;
@@ -73,7 +73,7 @@ impl Batch {
         self.runs.push(run);
     }
 
-    /// The next message is to go by itself.
+    /// Commits a message that has to be sent on its own.
     pub(crate) fn add_alone(&mut self, to: SocketAddr, length: usize) {
         let begin = self.used;
         self.used += length;
@@ -89,7 +89,7 @@ impl Batch {
         self.used = 0;
     }
 
-    /// The same, but for the last messages when others may yet go with them.
+    /// Sends everything except a last run that can still grow.
     pub(crate) fn send_whole(&mut self, socket: &Socket, counters: &Counters) {
         let Some(mut last) = self.runs.pop_if(|run| run.is_open()) else {
             return self.send(socket, counters);
@@ -108,7 +108,7 @@ impl Batch {
 }
 
 impl Run {
-    /// `true` if one more message of the same size may be added.
+    /// Returns `true` if another message of the same size may be added.
     fn is_open(&self) -> bool {
         !self.closed && self.count < SEGMENTS_MAX && self.end - self.begin + self.size <= BYTES_MAX
     }
@@ -156,12 +156,12 @@ fn is_about_segments(error: &io::Error) -> bool {
 }
 
 const OVERHEAD: usize = 32;
-/// The longest message that is no data: an initiation.
+/// The longest message that is not data, which is a handshake initiation.
 const MESSAGE_MIN: usize = 148;
-/// The kernel's limit for one call.
+/// The kernel's limit for one system call.
 const SEGMENTS_MAX: usize = 64;
 const BYTES_MAX: usize = 65_000;
 const RUNS_MAX: usize = 64;
-/// Two super-packets, so that the other end has work while the next is encrypted.
+/// Two super-packets, so that the other end has work while the next one is being encrypted.
 const FULL: usize = 2 * BYTES_MAX;
 const CAPACITY: usize = FULL + 2 * 65_536 + 4096;

@@ -1,10 +1,8 @@
-//! The internet's checksum.
+//! Computes the internet checksum (RFC 1071).
 //!
-//! Owns: sums over bytes, of pseudo headers, and their folding.
-//! Does not know: which field they are for, but for UDP's rule that zero means none.
-//! Invariant: a sum is in the byte order of memory, so that what is folded is stored as it is.
+//! Sums are kept in native byte order, so a folded sum can be stored without swapping.
 
-/// The sum of 16-bit words; an odd last byte counts as if a zero followed.
+/// Sums 16-bit words. An odd last byte is padded with a zero.
 pub(crate) fn sum(bytes: &[u8]) -> u64 {
     #[cfg(target_arch = "x86_64")]
     if bytes.len() >= WIDE && std::arch::is_x86_feature_detected!("avx2") {
@@ -14,14 +12,14 @@ pub(crate) fn sum(bytes: &[u8]) -> u64 {
     sum_by_four(bytes)
 }
 
-/// The same with registers of 32 bytes, which the compiler uses by itself once it may.
+/// The same with 32-byte registers, which the compiler uses once the CPU feature is enabled.
 #[cfg(target_arch = "x86_64")]
 #[target_feature(enable = "avx2")]
 fn sum_wide(bytes: &[u8]) -> u64 {
     sum_by_four(bytes)
 }
 
-/// In line, so that it is compiled for what its caller may use.
+/// Inlined, so that it is compiled with its caller's CPU features.
 #[inline(always)]
 fn sum_by_four(bytes: &[u8]) -> u64 {
     let mut blocks = bytes.chunks_exact(4);
@@ -35,13 +33,14 @@ fn sum_by_four(bytes: &[u8]) -> u64 {
     total + u64::from(u32::from_ne_bytes(last))
 }
 
-/// The pseudo header's sum: addresses as they stand in the header, protocol, and length.
+/// Sums the pseudo header: the addresses as they appear in the IP header, the protocol and the
+/// length.
 pub(crate) fn pseudo(addresses: &[u8], protocol: u8, length: usize) -> u64 {
     let length = u32::try_from(length).unwrap_or(u32::MAX);
     sum(addresses) + sum(&[0, protocol]) + u64::from(length.to_be())
 }
 
-/// Folds to 16 bits, not inverted.
+/// Folds a sum to 16 bits, without inverting it.
 pub(crate) fn fold(mut total: u64) -> u16 {
     while total > 0xffff {
         total = (total & 0xffff) + (total >> 16);
@@ -54,7 +53,7 @@ pub(crate) fn field(total: u64) -> [u8; 2] {
     (!fold(total)).to_ne_bytes()
 }
 
-/// The same for UDP, where zero would mean that there is none.
+/// The same for UDP, where zero would mean that there is no checksum.
 pub(crate) fn udp_field(total: u64) -> [u8; 2] {
     match field(total) {
         [0, 0] => [0xff, 0xff],
@@ -62,12 +61,12 @@ pub(crate) fn udp_field(total: u64) -> [u8; 2] {
     }
 }
 
-/// `true` if the checksum that the bytes contain is right, with the pseudo header's sum.
+/// Returns `true` if the checksum in `bytes` is correct, given the sum of the pseudo header.
 pub(crate) fn holds(pseudo: u64, bytes: &[u8]) -> bool {
     fold(pseudo + sum(bytes)) == 0xffff
 }
 
-/// Bytes from which on wide registers are worth their set-up.
+/// From this length on, wide registers are worth their setup cost.
 #[cfg(target_arch = "x86_64")]
 const WIDE: usize = 128;
 
@@ -77,7 +76,7 @@ mod tests {
 
     use super::*;
 
-    /// Word by word, as RFC 1071 says it.
+    /// Sums word by word, as RFC 1071 describes it.
     fn plain(bytes: &[u8]) -> u16 {
         let mut total = 0_u32;
         for pair in bytes.chunks(2) {

@@ -1,11 +1,12 @@
-//! Joins packets of one flow into a super-packet for a TUN device.
+//! Merges received packets of the same flow into super-packets for the TUN device, like the
+//! kernel's GRO.
 //!
-//! Owns: up to eight flows that are being joined. Does not know: devices, peers, encryption.
-//! Invariant: packets of one flow leave in the order in which they came; a packet joins only when
-//! its checksum holds, so that a corrupt one is never given a good sum.
+//! Up to eight flows are merged at a time, and each flow's packets stay in order. A packet is
+//! merged only if its checksum is valid, so a corrupt one never gets a good checksum.
 //!
-//! A packet is decrypted where it will stay if it continues the flow that was last added to: behind
-//! that flow's payload, its headers over the payload's last bytes, which are put back afterwards.
+//! To avoid a copy, each packet is decrypted where it would end up if it continued the most recent
+//! flow. Its headers then overwrite the last bytes of that flow's payload, which are restored
+//! afterwards.
 
 use crate::checksum;
 use crate::header::{
@@ -17,26 +18,26 @@ use crate::split::{
 };
 use crate::tun::Offload;
 
-/// Joins packets; frames go to the function that is given along, each with its virtio header.
+/// Merges packets, and passes each finished frame with its virtio header to a callback.
 #[derive(Debug)]
 pub struct Coalescer {
-    /// Bytes of the virtio header.
+    /// The size of the virtio header.
     header: usize,
-    /// Kinds of packets that the device takes joined.
+    /// The kinds of merged packets that the device accepts.
     offload: Offload,
     slots: Vec<Slot>,
-    /// The one last added to.
+    /// The slot that was added to last.
     current: usize,
-    /// The one to give up when all are taken.
+    /// The slot to flush when all are in use.
     oldest: usize,
     /// A frame that is in no slot.
     scratch: Vec<u8>,
 }
 
-/// A super-packet in the making, or an empty place for one.
+/// A super-packet that is being built, or an empty place for one.
 #[derive(Debug)]
 struct Slot {
-    /// Virtio header, packet, and room for one more packet.
+    /// The virtio header, the packet, and space for one more packet.
     buffer: Vec<u8>,
     /// The first packet; `None` when the slot is empty.
     first: Option<Parsed>,
@@ -51,7 +52,7 @@ struct Slot {
 }
 
 impl Coalescer {
-    /// For a device that takes so much.
+    /// Creates a coalescer for a device with this offload level.
     #[must_use]
     pub fn new(offload: Offload) -> Self {
         let header = offload.header_size();
@@ -74,10 +75,9 @@ impl Coalescer {
         }
     }
 
-    /// Takes one packet in: `open` writes it to the beginning of the bytes that it is given, as
-    /// many as `room` says, and answers its length; `None` when there is none after all.
-    ///
-    /// A room of more than 64 KiB is that of no packet: nothing is asked for.
+    /// Receives one packet. `open` writes it to the start of a buffer of `room` bytes and returns
+    /// its length, or `None` if there is no packet after all. It is not called if `room` exceeds 64
+    /// KiB, which no packet does.
     pub fn receive(
         &mut self,
         room: usize,
@@ -121,15 +121,14 @@ impl Coalescer {
         }
     }
 
-    /// Hands out everything that is still held.
+    /// Passes on all buffered packets.
     pub fn flush(&mut self, out: &mut impl FnMut(&mut [u8])) {
         for slot in &mut self.slots {
             slot.flush(self.header, out);
         }
     }
 
-    /// A packet of that length stands in the scratch buffer: to the flow it belongs to, to a new
-    /// slot, or straight out.
+    /// Moves the packet in the scratch buffer to its flow, to a new slot, or straight out.
     fn sort(&mut self, length: usize, out: &mut impl FnMut(&mut [u8])) {
         let (header, inside) = (self.header, self.offload == Offload::Tunnel);
         let Some(next) = Parsed::of(&self.scratch[header..header + length], inside) else {
@@ -174,7 +173,7 @@ impl Coalescer {
         self.current = index;
     }
 
-    /// The packet in the scratch buffer goes as it came.
+    /// Passes on the packet in the scratch buffer unchanged.
     fn pass(&mut self, length: usize, out: &mut impl FnMut(&mut [u8])) {
         self.scratch[..self.header].fill(0);
         out(&mut self.scratch[..self.header + length]);
@@ -191,8 +190,7 @@ impl Slot {
         self.first = Some(first);
     }
 
-    /// `true` if a packet is the next one of this flow and differs in nothing that would be lost by
-    /// joining.
+    /// Returns `true` if a packet is the next one of this flow, and merging would lose nothing.
     fn continues(&self, first: &Parsed, header: usize, next: &Parsed, packet: &[u8]) -> bool {
         let most = if first.protocol == UDP { UDP_SEGMENTS_MAX } else { TCP_SEGMENTS_MAX };
         next.base == first.base
@@ -206,7 +204,8 @@ impl Slot {
             && next.is_intact(packet)
     }
 
-    /// Compares all header fields but lengths, sums and identification, which are made anew.
+    /// Compares all header fields except for lengths, checksums and the IP ID, which are
+    /// recomputed.
     fn is_alike(&self, first: &Parsed, packet: &[u8]) -> bool {
         let (old, new) = (&self.headers[..first.length], &packet[..first.length]);
         let same = |from: usize, to: usize| old[from..to] == new[from..to];
@@ -234,7 +233,7 @@ impl Slot {
             && same(at + 18, first.length)
     }
 
-    /// The payload stands behind the tail already.
+    /// The payload is already in place after the tail.
     fn extend(&mut self, next: &Parsed, flags: u8, sequence: u32) {
         self.tail += next.payload;
         self.count += 1;
@@ -242,7 +241,7 @@ impl Slot {
         self.next_sequence = sequence.wrapping_add(next.payload as u32);
     }
 
-    /// Nothing may follow a shorter packet, or one that pushes or ends.
+    /// Nothing may follow a shorter packet, or one with PSH or FIN.
     fn is_closed(&self, first: &Parsed, last: &Parsed) -> bool {
         last.payload < first.payload || self.closing != 0
     }
@@ -259,7 +258,8 @@ impl Slot {
     }
 }
 
-/// Makes the first packet's headers those of the super-packet; answers what is left to the kernel.
+/// Turns the first packet's headers into those of the super-packet, and returns the work that is
+/// left to the kernel.
 fn finish(first: &Parsed, packet: &mut [u8], closing: u8) -> OffloadHeader {
     let (base, transport, whole) = (first.base, first.transport(), packet.len());
     let length = whole - transport;
@@ -302,13 +302,13 @@ fn finish(first: &Parsed, packet: &mut [u8], closing: u8) -> OffloadHeader {
 }
 
 const SLOTS: usize = 8;
-/// The longest IPv4 packet; of IPv6 a little more would be possible.
+/// The longest IPv4 packet. IPv6 would allow slightly more.
 const PACKET_MAX: usize = 65_535;
-/// A datagram, of which a packet is a part.
+/// The size of a datagram, which contains the packet.
 const ROOM_MAX: usize = 65_536;
 /// VXLAN, IPv6 and the longest TCP header.
 const HEADERS_MAX: usize = VXLAN + IP6_HEADER + 60;
-/// Kernels before 6.9 refuse more.
+/// Kernels before 6.9 reject more.
 const UDP_SEGMENTS_MAX: usize = 64;
-/// The kernel counts segments in 16 bits; few are so small that they get there.
+/// The kernel counts segments in 16 bits. Few are small enough to reach this limit.
 const TCP_SEGMENTS_MAX: usize = 1024;

@@ -1,7 +1,6 @@
-//! What passed and what was dropped.
+//! Counts the tunnel's traffic, and its dropped packets by cause.
 //!
-//! Owns: the causes of drops, and counters that threads share.
-//! Does not know: what a packet is. Invariant: a counter only grows.
+//! The counters are shared between threads, and only ever increase.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,10 +14,10 @@ macro_rules! causes {
         }
 
         impl DropCause {
-            /// All of them, in order.
+            /// All causes, in order.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
-            /// The word for metrics.
+            /// Returns the label that metrics use.
             #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
@@ -70,7 +69,7 @@ impl fmt::Display for DropCause {
     }
 }
 
-/// Traffic counters: bytes and packets of the inside that have passed.
+/// The bytes and packets that have passed, measured inside the tunnel.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Traffic {
     pub sent_bytes: u64,
@@ -79,7 +78,7 @@ pub struct Traffic {
     pub received_packets: u64,
 }
 
-/// Number of dropped packets, by cause.
+/// The number of dropped packets, by cause.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Drops([u64; COUNT]);
 
@@ -95,7 +94,7 @@ impl Drops {
         self.0[cause as usize]
     }
 
-    /// All causes that occurred.
+    /// Iterates over the causes that have occurred.
     pub fn iter(&self) -> impl Iterator<Item = (DropCause, u64)> + '_ {
         DropCause::ALL.iter().map(|cause| (*cause, self.of(*cause))).filter(|(_, count)| *count > 0)
     }

@@ -1,7 +1,6 @@
-//! The tunnel of one node with one key.
+//! Runs one node's WireGuard tunnel for one key, with its threads and its peers.
 //!
-//! Owns: the threads, the set of peers. Does not know: who decides on peers.
-//! Invariant: once the engine is stopped or dropped, no thread of it runs and no packet passes.
+//! Once the engine has been stopped or dropped, none of its threads runs and no packet passes.
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
@@ -24,7 +23,7 @@ use crate::turns::Turns;
 use crate::udp::Socket;
 use crate::{TunnelError, timers, turns};
 
-/// Settings that an engine gets at its start.
+/// The settings that an engine starts with.
 #[derive(Debug, Clone, Copy)]
 pub struct EngineOptions {
     /// This node's only address inside the tunnel.
@@ -34,7 +33,7 @@ pub struct EngineOptions {
     pub handshakes_per_second: u32,
 }
 
-/// A tunnel at work.
+/// A running tunnel.
 #[derive(Debug)]
 pub struct Engine {
     shared: Arc<Shared>,
@@ -43,16 +42,16 @@ pub struct Engine {
     changing: Mutex<()>,
 }
 
-/// Observable state of an engine.
+/// The current state of an engine.
 #[derive(Debug, Clone)]
 pub struct EngineObservation {
     pub key: PublicKey,
     pub peers: Vec<PeerEngineObservation>,
     pub traffic: Traffic,
-    /// Of all packets, also those that belong to no peer.
+    /// All drops, including packets that belong to no peer.
     pub drops: Drops,
     pub offload: Offload,
-    /// Why packets do not pass any more; the device or the socket is gone.
+    /// Why the tunnel has stopped working, if its device or socket is gone.
     pub failure: Option<String>,
 }
 
@@ -83,7 +82,7 @@ impl std::fmt::Debug for Shared {
 }
 
 impl Engine {
-    /// Begins, without peers.
+    /// Starts the engine without any peers.
     pub fn start(
         key: &PrivateKey,
         tun: Tun,
@@ -147,9 +146,9 @@ impl Engine {
         Ok(())
     }
 
-    /// Makes these the peers, all of them. Those that are there already keep their sessions, unless
-    /// their address or keepalive differs; a new endpoint is taken over, and one that was only
-    /// learned is kept while the told one stays the same. New ones are spoken to at once.
+    /// Replaces the peers. An existing peer keeps its session unless its tunnel address or
+    /// keepalive has changed. A newly configured endpoint is applied, but a learned one is kept
+    /// while the configured one stays the same. New peers get a handshake at once.
     pub fn set_peers(&self, wanted: &[PeerConfig]) -> Result<(), TunnelError> {
         let _turn = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         let shared = &self.shared;
@@ -182,7 +181,7 @@ impl Engine {
         Ok(())
     }
 
-    /// With a number that no peer of the old set or the new one has.
+    /// Gives the peer an index that neither the old nor the new set uses.
     fn make(&self, config: PeerConfig, old: &Table, new: &[Arc<Peer>]) -> Peer {
         let shared = &self.shared;
         loop {
@@ -209,31 +208,31 @@ impl Engine {
         }
     }
 
-    /// Why packets do not pass any more, without the rest of what is seen.
+    /// Returns only the `failure` of the status.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         self.shared.failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The key by which peers know this node.
+    /// Returns this node's public key.
     #[must_use]
     pub fn key(&self) -> PublicKey {
         self.shared.key.public()
     }
 
-    /// The device, whose descriptor may be handed to a successor.
+    /// Returns the device, whose descriptor can be passed to a successor process.
     #[must_use]
     pub fn tun(&self) -> &Tun {
         &self.shared.tun
     }
 
-    /// The socket, likewise.
+    /// Returns the socket, which can be passed on in the same way.
     #[must_use]
     pub fn socket(&self) -> &Socket {
         &self.shared.socket
     }
 
-    /// Ends all threads; dropping the engine does the same.
+    /// Stops all threads. Dropping the engine does the same.
     pub fn stop(self) {
         drop(self);
     }
@@ -265,7 +264,7 @@ impl Shared {
         self.outbound.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A frame for the device.
+    /// Writes a frame to the device.
     pub(crate) fn deliver(&self, frame: &[u8]) {
         if self.tun.write(frame).is_err() {
             self.counters.drop(DropCause::WriteFailed);
@@ -273,5 +272,5 @@ impl Shared {
     }
 }
 
-/// Numbers of peers have 24 bits.
+/// Peer indexes have 24 bits.
 const INDEX_END: u32 = 1 << 24;

@@ -1,14 +1,13 @@
-//! The header that stands before each packet of a TUN device: virtio-net's.
+//! Reads and writes the virtio-net header that precedes each packet of a TUN device.
 //!
-//! Owns: its two forms, 10 bytes, and 24 where tunnels may be offloaded.
-//! Does not know: packets. Invariant: what is written is read back the same.
+//! It has 10 bytes, or 24 if tunnel offload is enabled.
 
-/// Virtio header of a packet, with the work that is left to do for it: segmentation and a checksum.
+/// A packet's virtio header, which describes the segmentation and checksum work that is left to do.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct OffloadHeader {
     pub flags: u8,
     pub gso_type: u8,
-    /// A hint; nothing may rely on it.
+    /// Only a hint, which nothing may rely on.
     pub header_length: u16,
     /// Payload bytes of each segment.
     pub gso_size: u16,
@@ -21,8 +20,8 @@ pub struct OffloadHeader {
 }
 
 impl OffloadHeader {
-    /// From the beginning of a frame, of which `size` bytes are the header; `None` when it is
-    /// shorter than that, or no known size.
+    /// Parses the first `size` bytes of a frame. Returns `None` if the frame is shorter, or the
+    /// size is unknown.
     #[must_use]
     pub fn parse(frame: &[u8], size: usize) -> Option<Self> {
         let bytes = frame.get(..size)?;
@@ -45,7 +44,8 @@ impl OffloadHeader {
         })
     }
 
-    /// For a packet before which so many bytes are put, or taken away; `None` when it points there.
+    /// Adjusts the offsets after bytes were added to or removed from the front of the packet.
+    /// Returns `None` if an offset points into the removed part.
     pub(crate) fn moved(self, by: i32) -> Option<Self> {
         // What is not set stays so.
         let moved = |field: u16, set: bool| {
@@ -63,7 +63,7 @@ impl OffloadHeader {
         })
     }
 
-    /// Over the first bytes of a frame, all of which are the header.
+    /// Fills `into`, which must have exactly the header's size.
     pub(crate) fn write(&self, into: &mut [u8]) {
         into.fill(0);
         into[0] = self.flags;
@@ -79,9 +79,8 @@ impl OffloadHeader {
     }
 }
 
-/// Bytes of the plain header.
 pub(crate) const PLAIN: usize = 10;
-/// Bytes of the header that knows tunnels.
+/// The size of the header with tunnel offload.
 pub(crate) const TUNNEL: usize = 24;
 
 pub(crate) const NEEDS_CHECKSUM: u8 = 1;

@@ -1,7 +1,6 @@
-//! Keys of nodes.
+//! WireGuard keys, and their text form.
 //!
-//! Owns: their forms in memory and in text. Does not know: where they are kept or sent.
-//! Invariant: a private key is wiped when dropped and is never shown.
+//! A private key is wiped when it is dropped, and is never displayed.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,16 +13,16 @@ use zeroize::Zeroizing;
 
 use crate::TunnelError;
 
-/// The private half of a node's key. It does not leave the node.
+/// A node's private key, which never leaves the node.
 #[derive(Clone)]
 pub struct PrivateKey(Zeroizing<[u8; LENGTH]>);
 
-/// The public half, by which nodes know each other.
+/// The public key by which nodes identify each other.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PublicKey([u8; LENGTH]);
 
 impl PrivateKey {
-    /// A new key, from the system's entropy.
+    /// Generates a key from the system's entropy.
     pub fn generate() -> Result<Self, TunnelError> {
         let mut bytes = Zeroizing::new([0; LENGTH]);
         SystemRandom::new().fill(bytes.as_mut()).map_err(|_| TunnelError::Entropy)?;
@@ -35,13 +34,13 @@ impl PrivateKey {
         Self(Zeroizing::new(bytes))
     }
 
-    /// The bytes, to be stored as secrets are.
+    /// Returns the raw key. Store it as a secret.
     #[must_use]
     pub fn to_bytes(&self) -> Zeroizing<[u8; LENGTH]> {
         self.0.clone()
     }
 
-    /// As `wg genkey` writes it, without the line's end; to be stored as secrets are.
+    /// Returns the key as `wg genkey` prints it, without the newline. Store it as a secret.
     #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
         Zeroizing::new(STANDARD.encode(*self.0))
@@ -65,7 +64,7 @@ impl PrivateKey {
         PublicKey(*x25519::PublicKey::from(&self.secret()).as_bytes())
     }
 
-    /// In the protocol's form, which is wiped when dropped too.
+    /// Converts the key to boringtun's type, which is also wiped on drop.
     pub(crate) fn secret(&self) -> x25519::StaticSecret {
         x25519::StaticSecret::from(*self.0)
     }
@@ -116,8 +115,7 @@ impl FromStr for PublicKey {
 }
 
 const LENGTH: usize = 32;
-/// Size of the buffer for decoding a key, in bytes: the decoder estimates the need before it looks
-/// at the text.
+/// The size of the decoding buffer. The decoder estimates the size before it reads the text.
 const DECODED_MAX: usize = 36;
 
 #[cfg(test)]

@@ -1,14 +1,12 @@
-//! WireGuard of one node in user space.
+//! A user-space WireGuard tunnel for one node.
 //!
-//! Owns: a device of the kernel's, a UDP socket, the peers' sessions, and the threads between them.
-//! Does not know: who makes keys, which nodes are peers, namespaces, routes.
-//! Invariant: a packet goes only to the peer that has its address, and one that comes is let in
-//! only with that peer's address as its source and ours as its destination.
+//! The protocol is boringtun's, unmodified. This crate provides the I/O around it: a TUN device, a
+//! UDP socket and the threads between them. The kernel hands over super-packets of up to 64 KiB,
+//! which are segmented, encrypted and sent in batches. Received packets are decrypted and merged
+//! again, so the kernel's network stack runs once for about forty packets.
 //!
-//! The protocol itself is boringtun's, unmodified, without its own device. What is here is the way
-//! between: the kernel hands out packets of up to 64 KiB, which are cut, encrypted and sent many at
-//! a time, and what comes is decrypted and joined again, so that the kernel's stacks are passed
-//! through once for forty packets.
+//! A packet is sent only to the peer that has its destination address. A received packet is
+//! accepted only if its source is that peer's address and its destination is this node's.
 
 #![allow(unsafe_code)]
 
@@ -47,28 +45,28 @@ pub use split::{Malformed, split};
 pub use tun::{Lifetime, Offload, Tun};
 pub use udp::Socket;
 
-/// Reason why a tunnel cannot be made.
+/// Why a tunnel cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TunnelError {
-    /// The system gives no random bytes.
+    /// The system provides no random bytes.
     #[error("no entropy for a key")]
     Entropy,
-    /// Not 32 bytes in base64.
+    /// A public key is not 32 bytes of base64.
     #[error("not a public key: 32 bytes in base64 are expected")]
     Key,
-    /// The same of a private one, which is not shown.
+    /// The same for a private key, which is not shown.
     #[error("not a private key: 32 bytes in base64 are expected")]
     Private,
     /// The list of peers is longer than any cluster.
     #[error("more than {most} peers")]
     TooManyPeers { most: usize },
-    /// Two peers, or a peer and this node, have one key.
+    /// Two peers, or a peer and this node, have the same key.
     #[error("peer key {key}: another peer or this node has it too; each needs its own")]
     SameKey { key: PublicKey },
-    /// Two peers, or a peer and this node, have one address.
+    /// Two peers, or a peer and this node, have the same address.
     #[error("peer address {address}: another peer or this node has it too; each needs its own")]
     SameAddress { address: Ipv4Addr },
-    /// No more threads or descriptors.
+    /// The system is out of threads or descriptors.
     #[error("the tunnel's threads cannot be started")]
     Start(#[source] io::Error),
 }

@@ -1,9 +1,8 @@
-//! What can be joined: TCP and UDP without IP options, extension headers or fragments, and TCP
-//! inside VXLAN over IPv4 without a checksum of the outside.
+//! Parses the headers of packets that can be merged.
 //!
-//! Owns: reading headers of one packet. Does not know: other packets.
-//! Invariant: of a packet that is accepted, every offset lies inside it, and every length that it
-//! names is its true one.
+//! Those are TCP and UDP without IP options, extension headers or fragmentation, and TCP inside
+//! VXLAN over IPv4 without an outer checksum. In an accepted packet, every offset lies inside it
+//! and every length field is correct.
 
 use crate::checksum;
 use crate::split::{
@@ -11,20 +10,20 @@ use crate::split::{
     UDP_CHECKSUM, UDP_HEADER, VXLAN,
 };
 
-/// Where things are in a packet.
+/// The offsets of a packet's headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Parsed {
     /// Where the IP header is whose payload is meant: 0, or behind the headers of VXLAN.
     pub(crate) base: usize,
     pub(crate) v6: bool,
     pub(crate) protocol: u8,
-    /// All headers together.
+    /// The total length of all headers.
     pub(crate) length: usize,
     pub(crate) payload: usize,
 }
 
 impl Parsed {
-    /// Looks into VXLAN where `inside` says so.
+    /// Looks inside VXLAN if `inside` is set.
     pub(crate) fn of(packet: &[u8], inside: bool) -> Option<Self> {
         let outer = Self::plain(packet)?;
         let inner = if inside && outer.is_vxlan(packet) {
@@ -59,7 +58,7 @@ impl Parsed {
         Some(Self { base: 0, v6, protocol, length, payload: packet.len() - length })
     }
 
-    /// Of the outside.
+    /// Checks the outer packet.
     fn is_vxlan(&self, packet: &[u8]) -> bool {
         !self.v6
             && self.protocol == UDP
@@ -69,7 +68,7 @@ impl Parsed {
             && packet[28] == VXLAN_FLAGS
     }
 
-    /// `true` if the link header of the inside names the protocol of this packet.
+    /// Returns `true` if the inner Ethernet header names this packet's protocol.
     fn is_inside(&self, packet: &[u8]) -> bool {
         self.protocol == TCP && word(packet, VXLAN - 2) == if self.v6 { ETH_IP6 } else { ETH_IP4 }
     }
@@ -83,18 +82,18 @@ impl Parsed {
         self.base + begin..self.base + end
     }
 
-    /// Where the field is, in the packet.
+    /// Returns the offset of the checksum field.
     pub(crate) fn checksum_at(&self) -> usize {
         self.transport() + if self.protocol == TCP { TCP_CHECKSUM } else { UDP_CHECKSUM }
     }
 
-    /// The pseudo header's sum for a packet whose part after the IP header is so long.
+    /// Sums the pseudo header for an IP payload of `length` bytes.
     pub(crate) fn pseudo(&self, headers: &[u8], length: usize) -> u64 {
         checksum::pseudo(&headers[self.addresses()], self.protocol, length)
     }
 
-    /// Same protocol, addresses and ports; or one inside VXLAN, and one of which it is not known
-    /// what is inside, but in the same VXLAN.
+    /// Compares the protocol, addresses and ports. Two packets of the same VXLAN also match if the
+    /// contents of one are unknown.
     pub(crate) fn is_same_flow(&self, headers: &[u8], other: &Self, others: &[u8]) -> bool {
         // Addresses and ports of the outside, which is IPv4.
         let outside = || headers[12..IP4_HEADER + 4] == others[12..IP4_HEADER + 4];
@@ -110,8 +109,7 @@ impl Parsed {
             && (self.base == 0 || outside())
     }
 
-    /// `true` if more packets may be joined to this one: it has a payload, and nothing that ends or
-    /// begins a connection.
+    /// Returns `true` if the packet has a payload, and neither opens nor closes a connection.
     pub(crate) fn is_first(&self, headers: &[u8]) -> bool {
         self.payload > 0
             && (self.protocol == UDP || {
@@ -121,12 +119,12 @@ impl Parsed {
             })
     }
 
-    /// Flags of TCP; none for UDP.
+    /// Returns the TCP flags, or none for UDP.
     pub(crate) fn flags(&self, headers: &[u8]) -> u8 {
         if self.protocol == TCP { headers[self.transport() + 13] } else { 0 }
     }
 
-    /// Sequence number of TCP; none for UDP.
+    /// Returns the TCP sequence number, or zero for UDP.
     pub(crate) fn sequence(&self, headers: &[u8]) -> u32 {
         if self.protocol != TCP {
             return 0;
@@ -135,12 +133,12 @@ impl Parsed {
         u32::from_be_bytes([headers[at], headers[at + 1], headers[at + 2], headers[at + 3]])
     }
 
-    /// UDP over IPv4 may go without a checksum.
+    /// UDP over IPv4 may omit the checksum.
     pub(crate) fn has_checksum(&self, headers: &[u8]) -> bool {
         self.v6 || self.protocol == TCP || word(headers, self.checksum_at()) != 0
     }
 
-    /// `true` if all checksums of the packet are right.
+    /// Returns `true` if all checksums of the packet are correct.
     pub(crate) fn is_intact(&self, packet: &[u8]) -> bool {
         let (headers, l4) = packet.split_at(self.transport());
         let sound = |begin: usize| checksum::holds(0, &packet[begin..begin + IP4_HEADER]);
@@ -166,7 +164,7 @@ fn word(bytes: &[u8], at: usize) -> usize {
 }
 
 const VXLAN_PORT: usize = 4789;
-/// With an identifier, and nothing else.
+/// Only the flag that says that a VNI is present.
 const VXLAN_FLAGS: u8 = 0x08;
 const ETH_IP4: usize = 0x0800;
 const ETH_IP6: usize = 0x86dd;

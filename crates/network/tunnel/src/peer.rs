@@ -1,8 +1,6 @@
-//! One peer: its session, where it is, what passed.
+//! Holds one peer's WireGuard session, endpoint and counters.
 //!
-//! Owns: the protocol's state of this peer, behind a lock; its endpoint.
-//! Does not know: sockets and devices. Invariant: a peer that was removed has no session any more,
-//! whoever still holds it.
+//! Once a peer has been removed it has no session, even if a thread still holds a reference to it.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroU16;
@@ -16,11 +14,11 @@ use boringtun::noise::{Tunn, TunnResult};
 use crate::counters::{Counters, Drops, Traffic};
 use crate::key::{PrivateKey, PublicKey};
 
-/// Configuration of a peer that a node is given.
+/// The configuration of a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PeerConfig {
     pub key: PublicKey,
-    /// Where it listens; `None` when that is learned from what it sends.
+    /// Where it listens, or `None` to learn that from its packets.
     pub endpoint: Option<SocketAddr>,
     /// Its only address inside the tunnel.
     pub address: Ipv4Addr,
@@ -28,14 +26,14 @@ pub struct PeerConfig {
     pub keepalive: Option<NonZeroU16>,
 }
 
-/// Observable state of a peer.
+/// The current state of a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerEngineObservation {
     pub key: PublicKey,
     pub address: Ipv4Addr,
-    /// Where it was last heard, or is said to be.
+    /// The source of its last packet, or else its configured endpoint.
     pub endpoint: Option<SocketAddr>,
-    /// Since the last handshake; `None` when there was none.
+    /// The time since the last handshake, if there was one.
     pub handshake_age: Option<Duration>,
     /// `true` if there is a session, so that packets can be sent at once.
     pub has_session: bool,
@@ -45,10 +43,10 @@ pub struct PeerEngineObservation {
 
 pub(crate) struct Peer {
     pub(crate) config: PeerConfig,
-    /// The protocol's number of it, 24 bits.
+    /// Its 24-bit index in the protocol.
     pub(crate) index: u32,
     pub(crate) counters: Counters,
-    /// `true` if this node leaves it to the peer to try again first.
+    /// This node lets the peer retry a handshake first.
     yields: bool,
     /// When segments may be tried again, in milliseconds after `begun`; 0 when they may.
     plain_until: AtomicU64,
@@ -56,23 +54,23 @@ pub(crate) struct Peer {
     state: Mutex<State>,
 }
 
-/// State of a peer that threads change.
+/// The mutable state of a peer.
 pub(crate) struct State {
     /// `None` once the peer is removed. Boxed: it is 11 KiB.
     tunn: Option<Box<Tunn>>,
     pub(crate) endpoint: Option<SocketAddr>,
-    /// Endpoint that was last configured, as opposed to one that was learned.
+    /// The endpoint that was last configured, as opposed to a learned one.
     told: Option<SocketAddr>,
     handshake: Option<Instant>,
     /// Packets that wait for a session.
     parked: usize,
     /// When this peer's initiation with an old time was last answered with one of ours.
     answered: Option<Instant>,
-    /// Initiations beyond the protocol's own.
+    /// How many extra handshake initiations have been sent.
     early: u8,
 }
 
-/// Packets that wait for sessions, of all peers.
+/// The number of packets that wait for a session, across all peers.
 #[derive(Debug, Default)]
 pub(crate) struct Parking(AtomicUsize);
 
@@ -111,13 +109,13 @@ impl Peer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// `true` if the peer may stay as it is under `config`, but for the endpoint.
+    /// Returns `true` if `config` changes nothing except the endpoint.
     pub(crate) fn is_as(&self, config: &PeerConfig) -> bool {
         let PeerConfig { key, endpoint: _, address, keepalive } = self.config;
         (key, address, keepalive) == (config.key, config.address, config.keepalive)
     }
 
-    /// Takes over where it is told to be, when that is something else than before.
+    /// Applies a configured endpoint if it differs from the previously configured one.
     pub(crate) fn lead_to(&self, endpoint: Option<SocketAddr>) {
         let mut state = self.state();
         if state.told != endpoint {
@@ -126,20 +124,20 @@ impl Peer {
         }
     }
 
-    /// How long it has had time to answer.
+    /// Returns how long the peer has had to respond.
     pub(crate) fn age(&self) -> Duration {
         let head_start = if self.yields { HEAD_START } else { Duration::ZERO };
         self.begun.elapsed().saturating_sub(head_start)
     }
 
-    /// Ends its session at once.
+    /// Closes its session at once.
     pub(crate) fn remove(&self, parking: &Parking) {
         let mut state = self.state();
         state.unpark(parking);
         state.tunn = None;
     }
 
-    /// `true` if datagrams to the peer are sent one by one for now.
+    /// Returns `true` if datagrams to this peer are currently sent one by one.
     pub(crate) fn is_plain(&self) -> bool {
         let until = self.plain_until.load(Ordering::Relaxed);
         until != 0 && (self.begun.elapsed().as_millis() as u64) < until
@@ -173,7 +171,7 @@ impl State {
         self.tunn.as_ref().is_some_and(|tunn| tunn.time_since_last_handshake().is_some())
     }
 
-    /// An authentic packet came from there.
+    /// Records the source of an authenticated packet.
     pub(crate) fn heard_from(&mut self, from: SocketAddr) {
         if self.endpoint != Some(from) {
             self.endpoint = Some(from);
@@ -184,7 +182,7 @@ impl State {
         self.handshake = Some(Instant::now());
     }
 
-    /// `true` if one more packet may wait for the session.
+    /// Returns `true` if another packet may wait for the session.
     pub(crate) fn may_park(&self, parking: &Parking) -> bool {
         self.parked < PARKED_MAX && parking.0.load(Ordering::Relaxed) < PARKED_TOTAL_MAX
     }
@@ -198,15 +196,15 @@ impl State {
         self.parked > 0
     }
 
-    /// None wait any more.
+    /// Records that no packets are waiting any more.
     pub(crate) fn unpark(&mut self, parking: &Parking) {
         parking.0.fetch_sub(self.parked, Ordering::Relaxed);
         self.parked = 0;
     }
 
-    /// `true` if a handshake initiation with an old time is to be answered with one of ours: the
-    /// peer's clock may have been set back, and it takes ours. Or somebody replays a recorded one,
-    /// so not too often.
+    /// Returns `true` if an initiation with a stale timestamp should be answered with our own
+    /// initiation. The peer's clock may have been set back, and it will accept ours. It could also
+    /// be a replay, so this is rate-limited.
     pub(crate) fn may_answer_old(&mut self) -> bool {
         let due = self.answered.is_none_or(|at| at.elapsed() >= ANSWER_PERIOD);
         if due {
@@ -215,9 +213,10 @@ impl State {
         due
     }
 
-    /// Initiations soon after the first, while there is no session: for a peer that is told of us a
-    /// little later, and for two whose initiations crossed, as each forgets its own when it answers
-    /// twice. The protocol's own come after five seconds, and not in the second case.
+    /// Repeats the initiation soon after the first, while there is no session. This helps if the
+    /// peer learns about this node slightly later, or if two initiations crossed and each side
+    /// dropped its own. The protocol itself retries only after five seconds, and not at all in the
+    /// second case.
     pub(crate) fn initiate_early<'a>(
         &mut self,
         age: Duration,
@@ -231,7 +230,7 @@ impl State {
         self.initiate(into)
     }
 
-    /// An initiation, when it is known where to send one.
+    /// Creates an initiation if the peer's endpoint is known.
     pub(crate) fn initiate<'a>(&mut self, into: &'a mut [u8]) -> Option<&'a mut [u8]> {
         self.endpoint?;
         match self.tunn()?.format_handshake_initiation(into, true) {
@@ -241,7 +240,7 @@ impl State {
     }
 }
 
-/// How long single datagrams are sent after the system refused joined ones.
+/// How long datagrams are sent one by one after the kernel has rejected a segmented send.
 const PLAIN_TIME: Duration = Duration::from_secs(10);
 const ANSWER_PERIOD: Duration = Duration::from_secs(1);
 const EARLY: [Duration; 4] = [
@@ -250,9 +249,9 @@ const EARLY: [Duration; 4] = [
     Duration::from_millis(3000),
     Duration::from_millis(7000),
 ];
-/// So that two do not try again at the same time.
+/// Keeps two peers from retrying at the same time.
 const HEAD_START: Duration = Duration::from_millis(300);
-/// A burst of a connection's begin; what is more is sent again by whoever sent it.
+/// Enough for the first burst of a connection. The sender retransmits the rest.
 const PARKED_MAX: usize = 64;
 /// About 1.5 MB.
 const PARKED_TOTAL_MAX: usize = 1024;

@@ -1,8 +1,8 @@
-//! From the socket to the device.
+//! The receive path: reads from the socket, decrypts, checks addresses, merges packets and writes
+//! them to the device.
 //!
-//! Owns: telling messages apart, decrypting, checking addresses, joining, answering handshakes.
-//! Does not know: what is sent. Invariant: nothing of a datagram is used before it is authentic,
-//! but for finding whom it may be from; nothing is kept for a sender who is not a peer.
+//! It also answers handshakes. Until a datagram has been authenticated, it is used only to find the
+//! peer that it may be from. No state is kept for a sender that is not a peer.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -23,7 +23,7 @@ use crate::table::{Table, View};
 use crate::transmit::DATA;
 use crate::udp::Inbox;
 
-/// Receiving side of the tunnel, with the messages that were taken from the socket.
+/// The receiving side of the tunnel.
 pub(crate) struct Inbound<'a> {
     view: View,
     inbox: Inbox,
@@ -44,9 +44,9 @@ impl<'a> Inbound<'a> {
         self.messages
     }
 
-    /// Takes what there is, up to a bound; answers whether there may be more. What comes while the
-    /// first of it is decrypted still joins it, so that the device gets fewer and larger packets.
-    /// An error means that the socket is gone.
+    /// Processes a bounded number of messages, and returns whether more may be waiting. Messages
+    /// that arrive meanwhile are merged too, so the device gets fewer and larger packets. An error
+    /// means that the socket is gone.
     pub(crate) fn step(&mut self) -> io::Result<bool> {
         let shared = self.receiver.shared;
         let enough = self.messages + MESSAGES_MAX;
@@ -75,7 +75,7 @@ impl<'a> Inbound<'a> {
     }
 }
 
-/// Interrupted, or the network's word about an earlier datagram.
+/// Returns `true` for an interrupted call, or an ICMP error about an earlier datagram.
 fn is_passing(error: &io::Error) -> bool {
     let passing =
         [libc::EINTR, libc::ECONNREFUSED, libc::EHOSTUNREACH, libc::ENETUNREACH, libc::ENOMEM];
@@ -89,7 +89,8 @@ struct Receiver<'a> {
 }
 
 impl Receiver<'_> {
-    /// Datagrams of one size from one sender; runs of data for one session are taken together.
+    /// Processes equally sized datagrams from one sender. Consecutive data messages of one session
+    /// are handled together.
     fn take(&mut self, table: &Table, bytes: &[u8], size: usize, from: SocketAddr) {
         let mut rest = bytes;
         while !rest.is_empty() {
@@ -110,7 +111,6 @@ impl Receiver<'_> {
         }
     }
 
-    /// Everything goes out.
     fn finish(&mut self) {
         let shared = self.shared;
         self.coalescer.flush(&mut |frame| shared.deliver(frame));
@@ -164,7 +164,7 @@ impl Receiver<'_> {
         }
     }
 
-    /// Somebody wants a session: who it is must be found out first.
+    /// Identifies the peer that wants a session.
     fn initiation(&mut self, table: &Table, message: &[u8], from: SocketAddr) {
         let shared = self.shared;
         let mut cookie = [0; COOKIE_MAX];
@@ -184,7 +184,7 @@ impl Receiver<'_> {
         }
     }
 
-    /// A message of a handshake with a peer.
+    /// Handles a handshake message of a known peer.
     fn answer(&mut self, peer: &Arc<Peer>, message: &[u8], from: SocketAddr) {
         let shared = self.shared;
         let mut state = peer.state();
@@ -214,7 +214,8 @@ impl Receiver<'_> {
         }
     }
 
-    /// The peer's clock may have been set back while it had no session: it takes our initiation.
+    /// The peer's clock may have been set back while it had no session, but it still accepts our
+    /// initiation.
     fn answer_old(&mut self, state: &mut State, from: SocketAddr) {
         if !state.may_answer_old() {
             return;
@@ -235,7 +236,7 @@ impl Receiver<'_> {
         shared.counters.drop(DropCause::Limited);
     }
 
-    /// There is a session now: what waited for it goes out.
+    /// Sends the packets that were waiting for the new session.
     fn send_parked(&mut self, peer: &Arc<Peer>, state: &mut State, to: SocketAddr) {
         let shared = self.shared;
         state.unpark(&shared.parking);
@@ -254,15 +255,15 @@ impl Receiver<'_> {
     }
 }
 
-/// The receiver's number of a message with data.
+/// Returns the receiver index of a data message.
 fn session_of(message: &[u8]) -> Option<u32> {
     let head: &[u8; 8] = message.first_chunk()?;
     let is_data = head[..4] == [DATA, 0, 0, 0] && message.len() >= DATA_MIN;
     is_data.then(|| u32::from_le_bytes([head[4], head[5], head[6], head[7]]))
 }
 
-/// Decrypts and checks one packet; `None` when it is not authentic, 0 when there is nothing for the
-/// device.
+/// Decrypts and checks one packet. Returns `None` if it is not authentic, and 0 if there is nothing
+/// for the device.
 fn open(
     shared: &Shared,
     peer: &Peer,
@@ -323,11 +324,12 @@ fn drop_of(shared: &Shared, peer: &Peer, cause: DropCause) {
     peer.counters.drop(cause);
 }
 
-/// Taken before the other direction has its turn: a quarter of a millisecond.
+/// How many messages are processed before the other direction gets its turn, about a quarter of a
+/// millisecond.
 const MESSAGES_MAX: u64 = 256;
 const COOKIE: u8 = 3;
-/// The longest answer that is no data.
+/// The longest reply that is not data.
 const COOKIE_MAX: usize = 148;
-/// Header and tag.
+/// The header plus the authentication tag.
 const DATA_MIN: usize = 32;
 const PACKET_MAX: usize = 65_535;

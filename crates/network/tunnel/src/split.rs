@@ -1,9 +1,9 @@
-//! Cuts a super-packet, as a TUN device hands it out, into packets of the path's size.
+//! Segments a super-packet from the TUN device into packets that fit the path, like the kernel's
+//! GSO.
 //!
-//! Owns: TCP and UDP segmentation, plain or inside VXLAN, and checksums left to be done.
-//! Does not know: devices, peers, encryption.
-//! Invariant: nothing of the virtio header is believed: every offset is checked against the packet
-//! before anything is written, and what does not agree is refused whole.
+//! It handles TCP and UDP, plain or inside VXLAN, and completes checksums. The virtio header is not
+//! trusted: every offset is checked before anything is written, and an inconsistent packet is
+//! rejected as a whole.
 
 use crate::checksum;
 use crate::header::{
@@ -11,15 +11,14 @@ use crate::header::{
     OffloadHeader,
 };
 
-/// The header and the packet do not agree, or name what is not done here.
+/// The virtio header does not match the packet, or asks for something unsupported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the super-packet and its header do not agree")]
 pub struct Malformed;
 
-/// Calls `each` with every packet, in order; answers how many there were.
-///
-/// Segments are made in place: the headers of one are written over the end of the one before, which
-/// `each` has seen by then. So the packet is used up, and `each` keeps nothing.
+/// Calls `each` for every segment in order, and returns their number. Segments are built in place,
+/// so the headers of one overwrite the end of the previous one. The packet is therefore destroyed,
+/// and `each` must not keep any of it.
 pub fn split(
     header: &OffloadHeader,
     packet: &mut [u8],
@@ -52,7 +51,7 @@ pub fn split(
     Ok(count)
 }
 
-/// A checksum that the kernel left to whoever sends the packet.
+/// Completes a checksum that the kernel left to the device.
 fn finish_checksum(header: &OffloadHeader, packet: &mut [u8]) -> Result<(), Malformed> {
     if packet.is_empty() {
         return Err(Malformed);
@@ -73,7 +72,7 @@ fn finish_checksum(header: &OffloadHeader, packet: &mut [u8]) -> Result<(), Malf
     Ok(())
 }
 
-/// Where everything is.
+/// The offsets of a super-packet's headers.
 #[derive(Debug, Clone, Copy)]
 struct Layout {
     protocol: u8,
@@ -83,7 +82,7 @@ struct Layout {
     network: usize,
     v6: bool,
     transport: usize,
-    /// All headers together.
+    /// The total length of all headers.
     length: usize,
 }
 
@@ -118,7 +117,7 @@ impl Layout {
         Ok(Self { protocol, outer, network, v6, transport, length })
     }
 
-    /// Outer UDP header and inner IP header of a packet in a tunnel over IPv4.
+    /// Finds the outer UDP header and the inner IP header of a packet in an IPv4 tunnel.
     fn tunnel(header: &OffloadHeader, packet: &[u8]) -> Result<(Option<usize>, usize), Malformed> {
         match header.gso_type & (GSO_TUNNEL4 | GSO_TUNNEL6) {
             0 => Ok((None, 0)),
@@ -136,8 +135,7 @@ impl Layout {
         }
     }
 
-    /// Checks that an IP header begins at `network` and ends at `transport`; answers whether it is
-    /// of version 6.
+    /// Checks that an IP header spans `network` to `transport`, and returns whether it is IPv6.
     fn inner(
         packet: &[u8],
         network: usize,
@@ -163,7 +161,7 @@ impl Layout {
         }
     }
 
-    /// Makes copied headers those of segment `number`, whose payload begins at `offset`.
+    /// Adjusts the copied headers for segment `number`, whose payload starts at `offset`.
     fn fix(&self, segment: &mut [u8], number: usize, offset: usize, last: bool) {
         let number = number as u16;
         if let Some(outer) = self.outer {
@@ -210,7 +208,7 @@ impl Layout {
     }
 }
 
-/// The identification counts on, and the checksum follows; a length of 0 is filled in later.
+/// Increments the IP ID and updates the checksum. A length of 0 is filled in later.
 fn fix_ip4(ip: &mut [u8], number: u16, length: usize) {
     let first = u16::from_be_bytes([ip[4], ip[5]]);
     put(ip, 4, first.wrapping_add(number));
@@ -234,7 +232,7 @@ pub(crate) const TCP_HEADER: usize = 20;
 pub(crate) const UDP_HEADER: usize = 8;
 pub(crate) const IP4_HEADER: usize = 20;
 pub(crate) const IP6_HEADER: usize = 40;
-/// All headers of VXLAN: IPv4, UDP, its own, Ethernet.
+/// The length of all VXLAN headers: IPv4, UDP, VXLAN and Ethernet.
 pub(crate) const VXLAN: usize = IP4_HEADER + UDP_HEADER + 8 + 14;
 pub(crate) const TCP_CHECKSUM: usize = 16;
 pub(crate) const UDP_CHECKSUM: usize = 6;
@@ -245,5 +243,6 @@ pub(crate) const TCP_CWR: u8 = 0x80;
 
 /// Two IP headers of the longest form, UDP, VXLAN, Ethernet with a tag, and the longest TCP header.
 const HEADERS_MAX: usize = 60 + 8 + 8 + 18 + 60 + 60;
-/// 65,535 bytes at 32 a segment: no kernel makes smaller ones, and one packet is no flood.
+/// 65,535 bytes at 32 per segment. No kernel makes smaller segments, and the limit keeps one packet
+/// from becoming a flood.
 const SEGMENTS_MAX: usize = 2048;

@@ -1,15 +1,11 @@
-//! Calls into the kernel that the standard library does not have.
-//!
-//! Owns: waiting for descriptors, a wake-up, a thread's weight, socket addresses in the kernel's
-//! form.
-//! Does not know: what is read or written. Invariant: every pointer that is handed to the kernel
-//! points to memory that outlives the call.
+//! Wraps the system calls that the standard library lacks: polling, wake-ups, thread priority and
+//! raw socket addresses.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 
-/// Ends the waiting of threads.
+/// Wakes up the threads that wait for I/O.
 #[derive(Debug)]
 pub(crate) struct Wake(OwnedFd);
 
@@ -22,15 +18,14 @@ impl Wake {
         Ok(Self(unsafe { OwnedFd::from_raw_fd(fd) }))
     }
 
-    /// For good: it is never read, so that every thread sees it.
+    /// The signal is never consumed, so every thread sees it.
     pub(crate) fn wake(&self) {
         let one = 1_u64;
         // SAFETY: eight bytes of a value on the stack.
         let _ = unsafe { libc::write(self.0.as_raw_fd(), (&raw const one).cast(), 8) };
     }
 
-    /// Waits until there is something to read from one of them, or the wake-up; answers of which
-    /// there is.
+    /// Waits until a descriptor is readable or the signal is set, and returns which are readable.
     pub(crate) fn wait<const N: usize>(&self, fds: [BorrowedFd<'_>; N]) -> io::Result<[bool; N]> {
         let entry = |fd: RawFd| libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
         let own = entry(self.0.as_raw_fd());
@@ -52,12 +47,10 @@ impl Wake {
     }
 }
 
-/// Puts the calling thread before those whose packets it carries, as the kernel's own network stack
-/// is. It takes no more than they give it to do, and when it comes to its turn late, a processor
-/// that could carry on what it does stands idle.
-///
-/// With a single processor it stays as it is: nothing stands idle there, and what a flood leaves to
-/// others should be a fair share. Without the right to do so (`CAP_SYS_NICE`) too.
+/// Raises the calling thread's priority above that of the processes whose packets it carries, as
+/// the kernel's own network stack has. It only ever does the work that they give it, and if it runs
+/// late, another CPU sits idle. Nothing changes on a single CPU, where a flood should leave others
+/// a fair share, or without `CAP_SYS_NICE`.
 pub(crate) fn go_first() {
     if std::thread::available_parallelism().is_ok_and(|processors| processors.get() > 1) {
         // SAFETY: no pointers; 0 is the calling thread.
@@ -78,7 +71,7 @@ pub(crate) fn check_size(result: libc::ssize_t) -> io::Result<usize> {
     usize::try_from(result).map_err(|_| io::Error::last_os_error())
 }
 
-/// Room for an address of either family.
+/// Space for a socket address of either family.
 pub(crate) type RawAddress = libc::sockaddr_in6;
 
 pub(crate) const NO_ADDRESS: RawAddress = RawAddress {
@@ -89,8 +82,8 @@ pub(crate) const NO_ADDRESS: RawAddress = RawAddress {
     sin6_scope_id: 0,
 };
 
-/// In the form of a socket of that family; IPv4 in the mapped form for one of IPv6. `None` for an
-/// IPv6 address and a socket of IPv4.
+/// Encodes an address for a socket of the given family, with IPv4 mapped into IPv6 if necessary.
+/// Returns `None` for an IPv6 address on an IPv4 socket.
 pub(crate) fn encode(to: SocketAddr, v6: bool) -> Option<(RawAddress, libc::socklen_t)> {
     let mut raw = NO_ADDRESS;
     raw.sin6_port = to.port().to_be();
@@ -112,7 +105,7 @@ pub(crate) fn encode(to: SocketAddr, v6: bool) -> Option<(RawAddress, libc::sock
     Some((raw, size_of::<libc::sockaddr_in>() as libc::socklen_t))
 }
 
-/// Of a datagram that came; mapped addresses as those of IPv4.
+/// Decodes the source of a datagram, and unmaps IPv4 addresses.
 pub(crate) fn decode(raw: &RawAddress) -> SocketAddr {
     let port = u16::from_be(raw.sin6_port);
     if i32::from(raw.sin6_family) == libc::AF_INET {

@@ -1,8 +1,7 @@
-//! The peers of a node, as threads see them.
+//! Looks up peers by tunnel address, protocol index or public key.
 //!
-//! Owns: finding a peer by address, by the protocol's number, by key; exchanging the whole table.
-//! Does not know: what is done with a peer. Invariant: a table does not change; who looks at the
-//! generation sees when there is another.
+//! A table is immutable and is replaced as a whole. Threads notice a new one by its generation
+//! number.
 
 use std::collections::{HashMap, HashSet};
 use std::net::Ipv4Addr;
@@ -38,7 +37,7 @@ impl Table {
         self.by_address.get(&address)
     }
 
-    /// By the receiver's number of a message, whose lowest byte counts sessions.
+    /// Finds a peer by a message's receiver index, whose lowest byte counts sessions.
     pub(crate) fn by_receiver(&self, receiver: u32) -> Option<&Arc<Peer>> {
         self.by_index.get(&(receiver >> 8))
     }
@@ -48,7 +47,7 @@ impl Table {
     }
 }
 
-/// Where the newest table is.
+/// Holds the newest table.
 #[derive(Default)]
 pub(crate) struct Tables {
     generation: AtomicU64,
@@ -66,7 +65,7 @@ impl Tables {
     }
 }
 
-/// A view of the newest table, at the price of one load.
+/// A thread's reference to the newest table, which costs one atomic load per access.
 pub(crate) struct View {
     generation: u64,
     table: Arc<Table>,
@@ -88,7 +87,7 @@ impl View {
     }
 }
 
-/// Refuses peers that could not be told apart.
+/// Rejects peers that could not be told apart.
 pub(crate) fn check_peers(
     peers: &[PeerConfig],
     own_key: PublicKey,

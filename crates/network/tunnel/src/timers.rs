@@ -1,7 +1,6 @@
-//! The thread that minds the time.
+//! Runs the WireGuard timers of all peers, and starts handshakes with new ones.
 //!
-//! Owns: the protocol's timers of all peers, initiations to new ones, the handshakes' limit.
-//! Does not know: data. Invariant: new peers are not spoken to all at once.
+//! Handshakes with new peers are paced, so they do not all start at once.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -14,7 +13,7 @@ use crate::counters::DropCause;
 use crate::engine::Shared;
 use crate::peer::{Peer, State};
 
-/// Peers that are to be spoken to first.
+/// The peers that still need their first handshake.
 #[derive(Default)]
 pub(crate) struct Newcomers {
     queue: Mutex<Queue>,
@@ -38,7 +37,7 @@ impl Newcomers {
         self.changed.notify_all();
     }
 
-    /// Some of them, at once or when there are any; none at the end of the time; `None` to stop.
+    /// Returns some peers as soon as there are any, none after `limit`, or `None` once stopped.
     fn wait(&self, limit: Duration) -> Option<Vec<Arc<Peer>>> {
         let (mut queue, _) = self
             .changed
@@ -55,7 +54,7 @@ impl Newcomers {
     }
 }
 
-/// Runs until the newcomers' stop.
+/// Runs until the queue of new peers is stopped.
 pub(crate) fn run(shared: &Shared) {
     let mut buffer = [0; MESSAGE_MAX];
     let mut due = Instant::now() + PERIOD;
@@ -112,12 +111,12 @@ fn send(shared: &Shared, peer: &Peer, state: &State, message: &[u8]) {
     }
 }
 
-/// The protocol counts time from the last of these; they cost 0.1 us a peer.
+/// The protocol measures time from the last tick. A tick costs 0.1 µs per peer.
 const PERIOD: Duration = Duration::from_millis(250);
 const LIMIT_PERIOD: Duration = Duration::from_secs(1);
-/// Initiations in a row, and the pause after them: 1,000 peers in less than a second, and the
-/// processor stays with those who have sessions.
+/// How many initiations are sent before a pause. That reaches 1,000 peers in under a second, and
+/// leaves CPU time for established sessions.
 const PACE: usize = 20;
 const PAUSE: Duration = Duration::from_millis(8);
-/// An initiation, or an empty packet.
+/// The size of an initiation, or of a keepalive.
 const MESSAGE_MAX: usize = 148;

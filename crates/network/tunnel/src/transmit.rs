@@ -1,8 +1,6 @@
-//! From the device to the socket.
+//! The send path: reads frames from the device, picks the peer, segments, encrypts and sends.
 //!
-//! Owns: reading frames, choosing the peer, cutting and encrypting.
-//! Does not know: what comes back. Invariant: what is read before the device is empty goes out
-//! together, in its order.
+//! Everything that is read until the device is empty is sent together, in order.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -15,8 +13,7 @@ use crate::engine::Shared;
 use crate::split::split;
 use crate::table::{Table, Tables, View};
 
-/// Sending side of the tunnel, with the packets that were read from the device and are not sent
-/// yet.
+/// The sending side of the tunnel, with the packets that have been read but not sent.
 pub(crate) struct Outbound {
     view: View,
     batch: Batch,
@@ -28,8 +25,8 @@ impl Outbound {
         Self { view: View::new(tables), batch: Batch::new(), frame: vec![0; FRAME_MAX] }
     }
 
-    /// Sends what the device has, as much as is worth some calls; answers whether there may be
-    /// more, and then it is to be asked again. An error means that the device is gone.
+    /// Sends a bounded amount of what the device has, and returns whether it should be called
+    /// again. An error means that the device is gone.
     pub(crate) fn step(&mut self, shared: &Shared) -> io::Result<bool> {
         let Self { view, batch, frame } = self;
         let table = view.table(&shared.tables);
@@ -57,7 +54,6 @@ fn is_passing(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::Interrupted
 }
 
-/// One frame of the device.
 fn take(shared: &Shared, table: &Table, frame: &mut [u8], batch: &mut Batch) {
     let Some((header, packet)) = shared.tun.packet(frame) else {
         return shared.counters.drop(DropCause::Malformed);
@@ -106,7 +102,7 @@ fn destination(packet: &[u8]) -> Option<Ipv4Addr> {
     (packet[0] >> 4 == 4).then(|| address.into())
 }
 
-/// The protocol's kind of message that carries data.
+/// The type of WireGuard's data messages.
 pub(crate) const DATA: u8 = 4;
-/// A virtio header, a link's, and the longest packet.
+/// A virtio header, an Ethernet header and the longest packet.
 const FRAME_MAX: usize = 24 + 14 + 65_536;

@@ -1,10 +1,8 @@
-//! The device: what the kernel sends into the tunnel, and takes out of it.
+//! Opens and configures the tunnel's network device, and negotiates its offloads.
 //!
-//! Owns: its descriptor, and how much of the work the kernel leaves to us.
-//! Does not know: in which namespace the link is, its addresses and routes.
-//! Invariant: reads and writes never block, and each frame begins with a virtio header of one size.
+//! Reads and writes never block, and each frame starts with a virtio header of a fixed size.
 //!
-//! To the kernel it is a link of Ethernet without ARP (a TAP device): only there does it take
+//! To the kernel it is a TAP device without ARP, because only an Ethernet device accepts
 //! super-packets inside VXLAN. To the rest of this crate it carries IP packets.
 
 use std::fs::File;
@@ -14,7 +12,8 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use crate::header::{OffloadHeader, PLAIN, TUNNEL};
 use crate::sys::check;
 
-/// How much is left to us, from least to most. More is faster: fewer and larger frames.
+/// How much segmentation the kernel leaves to the tunnel. Higher levels mean fewer and larger
+/// frames, and are faster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Offload {
     /// Packets, each with its checksum.
@@ -28,18 +27,18 @@ pub enum Offload {
 }
 
 impl Offload {
-    /// Bytes of the virtio header.
+    /// Returns the size of the virtio header.
     pub(crate) fn header_size(self) -> usize {
         if self == Self::Tunnel { TUNNEL } else { PLAIN }
     }
 }
 
-/// Lifetime of the device in relation to its last descriptor.
+/// What happens to the device when its last descriptor is closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lifetime {
-    /// It stays, with its addresses and routes, for whoever opens it next.
+    /// It stays, with its addresses and routes, and can be opened again.
     Persistent,
-    /// It ends with its last descriptor.
+    /// It is deleted.
     Temporary,
 }
 
@@ -54,8 +53,8 @@ pub struct Tun {
 }
 
 impl Tun {
-    /// Makes a device in the calling thread's network namespace, or opens the persistent one that
-    /// is there, with all that the kernel can leave to us but at most `most`.
+    /// Creates a device in the calling thread's network namespace, or opens an existing persistent
+    /// one. It enables the highest offload level that the kernel supports, up to `most`.
     pub fn open(name: &str, lifetime: Lifetime, most: Offload) -> io::Result<Self> {
         let file = File::options().read(true).write(true).open("/dev/net/tun")?;
         let mut request = Request::named(name)?;
@@ -66,7 +65,7 @@ impl Tun {
         Self::prepare(file, request.name(), most)
     }
 
-    /// Takes over the descriptor of a device that somebody else has opened so.
+    /// Takes over the descriptor of a device that another process opened in the same way.
     pub fn adopt(fd: OwnedFd, most: Offload) -> io::Result<Self> {
         let file = File::from(fd);
         let mut request = Request::named("")?;
@@ -79,7 +78,7 @@ impl Tun {
         Self::prepare(file, request.name(), most)
     }
 
-    /// Climbs down until the kernel agrees.
+    /// Lowers the offload level until the kernel accepts it.
     fn prepare(file: File, name: String, most: Offload) -> io::Result<Self> {
         set_nonblocking(&file)?;
         let mut request = Request::named("")?;
@@ -110,19 +109,17 @@ impl Tun {
         self.offload
     }
 
-    /// The descriptor, to hand it to a successor.
+    /// Duplicates the descriptor, to pass it to a successor process.
     pub fn try_clone_fd(&self) -> io::Result<OwnedFd> {
         Ok(self.file.try_clone()?.into())
     }
 
-    /// Decides if the device stays without an open descriptor; works wherever the link is.
+    /// This works from any namespace.
     pub fn set_lifetime(&self, lifetime: Lifetime) -> io::Result<()> {
         set_lifetime(&self.file, lifetime)
     }
 
-    /// The longest packet that the kernel sends into it.
-    ///
-    /// To be called in the namespace where the link is.
+    /// Call this in the device's namespace.
     pub fn set_mtu(&self, bytes: u32) -> io::Result<()> {
         let mut request = Request::named(&self.name)?;
         let bytes = i32::try_from(bytes).unwrap_or(i32::MAX);
@@ -130,16 +127,13 @@ impl Tun {
         control(&any_socket()?, libc::SIOCSIFMTU as libc::Ioctl, &raw mut request)
     }
 
-    /// Lets packets in.
-    ///
-    /// To be called in the namespace where the link is.
+    /// Brings the device up. Call this in the device's namespace.
     pub fn set_up(&self) -> io::Result<()> {
         change_flags(&self.name, libc::IFF_UP)
     }
 
-    /// How many packets may wait to be read; the kernel's own 500 are lost within a millisecond.
-    ///
-    /// To be called in the namespace where the link is.
+    /// Sets how many packets may wait to be read. The kernel's default of 500 overflows within a
+    /// millisecond. Call this in the device's namespace.
     pub fn set_queue_length(&self, packets: u32) -> io::Result<()> {
         let socket = any_socket()?;
         let mut request = Request::named(&self.name)?;
@@ -148,20 +142,19 @@ impl Tun {
         control(&socket, SIOCSIFTXQLEN, &raw mut request)
     }
 
-    /// The next frame as bytes, for [`Tun::packet`]; `WouldBlock` when there is none.
+    /// Reads the next frame for [`Tun::packet`], or fails with `WouldBlock`.
     pub(crate) fn read(&self, into: &mut [u8]) -> io::Result<usize> {
         (&self.file).read(into)
     }
 
-    /// The packet of a frame that was read, and what is to be done for it; `None` when there is no
-    /// whole one.
+    /// Splits a frame into its virtio header and its packet. Returns `None` if it is truncated.
     pub(crate) fn packet<'a>(&self, frame: &'a mut [u8]) -> Option<(OffloadHeader, &'a mut [u8])> {
         let size = self.offload.header_size();
         let header = OffloadHeader::parse(frame, size)?.moved(-(ETHERNET as i32))?;
         Some((header, frame.get_mut(size + ETHERNET..)?))
     }
 
-    /// A packet behind its virtio header.
+    /// Writes a virtio header followed by a packet.
     pub(crate) fn write(&self, frame: &[u8]) -> io::Result<()> {
         let size = self.offload.header_size();
         let header = OffloadHeader::parse(frame, size).and_then(|h| h.moved(ETHERNET as i32));
@@ -182,7 +175,7 @@ impl AsFd for Tun {
     }
 }
 
-/// The kernel's `ifreq`, as far as it is used here.
+/// The parts of the kernel's `ifreq` that are used here.
 #[repr(C, align(8))]
 struct Request {
     name: [u8; libc::IFNAMSIZ],
@@ -227,12 +220,11 @@ fn set_lifetime(file: &File, lifetime: Lifetime) -> io::Result<()> {
     set(file, libc::TUNSETPERSIST, persistent as libc::c_ulong)
 }
 
-/// Nobody is to be asked for: all that is sent goes to us.
+/// Everything that is sent goes to the tunnel, so there is nothing to resolve.
 fn set_without_arp(name: &str) -> io::Result<()> {
     change_flags(name, libc::IFF_NOARP)
 }
 
-/// Sets one more flag of a link.
 fn change_flags(name: &str, more: libc::c_int) -> io::Result<()> {
     let socket = any_socket()?;
     let mut request = Request::named(name)?;
@@ -243,7 +235,7 @@ fn change_flags(name: &str, more: libc::c_int) -> io::Result<()> {
     control(&socket, libc::SIOCSIFFLAGS as libc::Ioctl, &raw mut request)
 }
 
-/// For requests about a link of the calling thread's namespace.
+/// Opens a socket for ioctls on the interfaces of the calling thread's namespace.
 fn any_socket() -> io::Result<OwnedFd> {
     // SAFETY: no pointers; what comes back is ours alone.
     let fd = unsafe { libc::socket(libc::AF_INET, libc::SOCK_DGRAM | libc::SOCK_CLOEXEC, 0) };
@@ -260,13 +252,11 @@ fn set_nonblocking(file: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// A request by pointer.
 fn control<T>(fd: &impl AsRawFd, request: libc::Ioctl, argument: *mut T) -> io::Result<()> {
     // SAFETY: callers give a pointer to a live value of the type that the request reads or writes.
     check(unsafe { libc::ioctl(fd.as_raw_fd(), request, argument) }).map(drop)
 }
 
-/// A request by value.
 fn set(file: &File, request: libc::Ioctl, value: libc::c_ulong) -> io::Result<()> {
     // SAFETY: no pointers.
     check(unsafe { libc::ioctl(file.as_raw_fd(), request, value) }).map(drop)
@@ -274,7 +264,7 @@ fn set(file: &File, request: libc::Ioctl, value: libc::c_ulong) -> io::Result<()
 
 const FLAGS: u16 = (libc::IFF_TAP | libc::IFF_NO_PI | libc::IFF_VNET_HDR) as u16;
 
-/// The header of a link.
+/// The length of an Ethernet header.
 const ETHERNET: usize = 14;
 const ETH_IP4: [u8; 2] = [0x08, 0x00];
 const ETH_IP6: [u8; 2] = [0x86, 0xdd];

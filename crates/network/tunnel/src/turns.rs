@@ -1,11 +1,9 @@
-//! Which of two threads minds which direction.
+//! Runs the tunnel's two I/O threads, and decides which of them serves which direction.
 //!
-//! Owns: both threads' loops, and the decision. Does not know: what is done for a direction.
-//! Invariant: each direction is minded by one thread at a time, and none is left out.
-//!
-//! As long as one direction is light, as the acknowledgements of a stream are, one thread minds
-//! both: to wake another costs more than to do the work itself, above all where a processor has to
-//! be fetched out of its sleep. When both are heavy, the second thread takes the device over.
+//! While one direction is light, as the acknowledgements of a stream are, one thread serves both.
+//! Waking a second thread would cost more than doing the work, especially if its CPU is asleep.
+//! When both directions are heavy, the second thread takes over the device. Each direction always
+//! has exactly one thread.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -17,7 +15,7 @@ use crate::engine::Shared;
 use crate::receive::Inbound;
 use crate::sys::go_first;
 
-/// Switch that both threads see: each minds one direction, or one thread minds both.
+/// Says whether each thread serves one direction, or one thread serves both.
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
     apart: AtomicBool,
@@ -36,13 +34,13 @@ impl Turns {
         self.changed.notify_all();
     }
 
-    /// Ends the waiting for good.
+    /// Wakes the waiting thread for shutdown.
     pub(crate) fn stop(&self) {
         *self.stopped() = true;
         self.changed.notify_all();
     }
 
-    /// Until they are; answers whether that is why it ends.
+    /// Returns `true` once the directions are split, or `false` on shutdown.
     fn await_apart(&self) -> bool {
         let idle = |stopped: &mut bool| !*stopped && !self.are_apart();
         let waited = self.changed.wait_while(self.stopped(), idle);
@@ -54,7 +52,7 @@ impl Turns {
     }
 }
 
-/// The thread that minds the socket, and mostly the device too.
+/// Serves the socket, and usually the device too.
 pub(crate) fn mind_both(shared: &Shared) -> io::Result<()> {
     go_first();
     let mut inbound = Inbound::new(shared);
@@ -83,7 +81,7 @@ pub(crate) fn mind_both(shared: &Shared) -> io::Result<()> {
     Ok(())
 }
 
-/// The thread that minds the device while both directions are heavy.
+/// Serves the device while both directions are heavy.
 pub(crate) fn mind_device(shared: &Shared) -> io::Result<()> {
     go_first();
     while shared.turns.await_apart() {
@@ -95,7 +93,7 @@ pub(crate) fn mind_device(shared: &Shared) -> io::Result<()> {
     Ok(())
 }
 
-/// How much there is to do for each direction.
+/// Measures the load in each direction.
 #[derive(Debug)]
 struct Load {
     since: Instant,
@@ -108,7 +106,7 @@ impl Load {
         Self { since: now, received: 0, sent: 0 }
     }
 
-    /// By the rates since the last decision, when that was long enough ago.
+    /// Decides from the packet rates since the previous decision, once enough time has passed.
     fn wants_apart(&mut self, now: Instant, received: u64, sent: u64, apart: bool) -> bool {
         let time = now.saturating_duration_since(self.since);
         if time < DECISION {
@@ -122,9 +120,9 @@ impl Load {
 }
 
 const DECISION: Duration = Duration::from_millis(5);
-/// Packets a second, of which each costs about a microsecond: a twentieth of a processor.
+/// In packets per second. Each costs about a microsecond, so this is 5% of a CPU.
 const HEAVY: f64 = 50_000.0;
-/// Far enough below for them not to change all the time.
+/// Far enough below `HEAVY` to keep the mode from flapping.
 const LIGHT: f64 = 20_000.0;
 
 #[cfg(test)]

@@ -1,8 +1,6 @@
-//! The UDP socket between nodes.
+//! The UDP socket between nodes, which sends and receives many datagrams per system call.
 //!
-//! Owns: the descriptor, its buffers, receiving and sending many datagrams in one call.
-//! Does not know: what is in them. Invariant: receiving never blocks; sending blocks a second at
-//! most, while the link is full.
+//! Receiving never blocks. Sending blocks for at most a second while the link is saturated.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -11,7 +9,7 @@ use std::time::Duration;
 
 use crate::sys::{NO_ADDRESS, RawAddress, check, check_size, decode, encode};
 
-/// A socket that is prepared for tunnels.
+/// A UDP socket that is configured for the tunnel.
 #[derive(Debug)]
 pub struct Socket {
     socket: UdpSocket,
@@ -19,12 +17,13 @@ pub struct Socket {
 }
 
 impl Socket {
-    /// Binds one in the calling thread's network namespace. Bound to `[::]`, it takes IPv4 too.
+    /// Binds a socket in the calling thread's network namespace. If it is bound to `[::]`, it also
+    /// accepts IPv4.
     pub fn open(address: SocketAddr) -> io::Result<Self> {
         Self::adopt(UdpSocket::bind(address)?)
     }
 
-    /// Takes over a bound socket, wherever it was made.
+    /// Takes over a bound socket from any namespace.
     pub fn adopt(socket: UdpSocket) -> io::Result<Self> {
         let v6 = socket.local_addr()?.is_ipv6();
         let adopted = Self { socket, v6 };
@@ -41,12 +40,12 @@ impl Socket {
         self.socket.local_addr()
     }
 
-    /// The descriptor, to hand it to a successor.
+    /// Duplicates the descriptor, to pass it to a successor process.
     pub fn try_clone(&self) -> io::Result<UdpSocket> {
         self.socket.try_clone()
     }
 
-    /// Root may go beyond the system's limit; others get as much as they may.
+    /// Root may exceed the system's limit. Others get the largest size that is allowed.
     fn set_buffer(&self, forced: i32, plain: i32, bytes: i32) -> io::Result<()> {
         self.set(libc::SOL_SOCKET, forced, bytes)
             .or_else(|_| self.set(libc::SOL_SOCKET, plain, bytes))
@@ -78,7 +77,7 @@ impl Socket {
         check_size(result).map(drop)
     }
 
-    /// Datagrams of `size` bytes each, the last one perhaps shorter, in one go.
+    /// Sends datagrams of `size` bytes each with one system call. The last may be shorter.
     pub(crate) fn send_segments(&self, all: &[u8], size: u16, to: SocketAddr) -> io::Result<()> {
         let (mut address, length) = encode(to, self.v6).ok_or_else(unreachable_family)?;
         let mut vector =
@@ -108,7 +107,7 @@ fn unreachable_family() -> io::Error {
     io::Error::new(io::ErrorKind::AddrNotAvailable, "an IPv6 endpoint and a socket of IPv4")
 }
 
-/// One control message with a number.
+/// A control message that holds one number.
 #[repr(C, align(8))]
 #[derive(Clone, Copy)]
 struct Control {
@@ -135,7 +134,7 @@ impl Control {
     }
 }
 
-/// Places for datagrams, filled by one call.
+/// Buffers for the datagrams of one system call.
 pub(crate) struct Inbox {
     buffers: Vec<u8>,
     addresses: Box<[RawAddress; DATAGRAMS]>,
@@ -155,7 +154,7 @@ impl Inbox {
         }
     }
 
-    /// Takes what is there; answers how many, or `WouldBlock`.
+    /// Returns how many datagrams were received, or fails with `WouldBlock`.
     pub(crate) fn receive(&mut self, socket: &Socket) -> io::Result<usize> {
         // SAFETY: all zeros is a message without anything.
         let mut messages: [libc::mmsghdr; DATAGRAMS] = unsafe { std::mem::zeroed() };
@@ -190,7 +189,8 @@ impl Inbox {
         Ok(count)
     }
 
-    /// Of a joined datagram; `None` for a single one.
+    /// Returns the segment size of a datagram that the kernel has merged, or `None` for a single
+    /// one.
     fn segment_size(&self, at: usize, given: usize) -> Option<usize> {
         let control = &self.controls[at];
         let is_size = given >= size_of::<libc::cmsghdr>() + 4
@@ -211,7 +211,7 @@ impl Inbox {
 
 const DATAGRAMS: usize = 8;
 const DATAGRAM_MAX: usize = 65_536;
-/// About 20 ms at 3 Gb/s: what comes while the thread is not running.
+/// About 20 ms at 3 Gb/s, which covers the time that the thread may not be running.
 const RECEIVE_BUFFER: i32 = 8 << 20;
 const SEND_BUFFER: i32 = 2 << 20;
 const SEND_PATIENCE: Duration = Duration::from_secs(1);

@@ -1,5 +1,5 @@
-//! Super-packets are cut and joined again: nothing is lost, nothing changes its order, and every
-//! packet's sums hold.
+//! Tests that segmenting and merging super-packets loses nothing, keeps the order, and gives valid
+//! checksums.
 
 #![allow(clippy::unwrap_used)]
 
@@ -49,7 +49,7 @@ fn supers() -> impl Strategy<Value = Super> {
 }
 
 impl Super {
-    /// As a TUN device hands it out.
+    /// Builds the packet as a TUN device would deliver it.
     fn build(&self) -> (OffloadHeader, Vec<u8>) {
         let Flow { v6, tcp, port, options } = self.flow;
         let transport = if v6 { 40 } else { 20 };
@@ -372,7 +372,7 @@ fn is_of(packet: &[u8], tcp: bool, v6: bool, port: usize) -> bool {
     (packet[0] >> 4 == 6) == v6 && (protocol == 6) == tcp && word(packet, at) == 40_000 + port
 }
 
-/// Without the identification, which is made anew, and the header's sum, in which it is.
+/// Clears the IP ID, which is regenerated, and the header checksum that covers it.
 fn bare(packet: &[u8]) -> Vec<u8> {
     let mut packet = packet.to_vec();
     if packet[0] >> 4 == 4 {

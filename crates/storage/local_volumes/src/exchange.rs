@@ -1,8 +1,7 @@
-//! Volumes that change their data: opened copies, restored backups, kept folders.
+//! Replaces a volume's data, after a standby is promoted or a backup is restored.
 //!
-//! Owns: the renames, and the names of kept volumes. Does not know: why data is replaced.
-//! Invariant: nothing is deleted here, and a folder changes its name together with its record.
-//! All calls block.
+//! Nothing is deleted here. The old data becomes a retained volume named `NAME.kept-TIME`. The
+//! record lives inside the volume's directory, so a single rename moves both.
 
 use std::fs::{self, File};
 use std::io;
@@ -19,7 +18,7 @@ use crate::store::{CONTENT_DIR, FORMAT, RECORD, Volume, VolumeEvent, VolumeMark,
 pub type IdleCheck<'a> = &'a dyn Fn(&str) -> io::Result<()>;
 
 impl Volume {
-    /// Without the labels that would have it copied or backed up.
+    /// Turns the record into that of a retained volume, without its replication and backup labels.
     pub(crate) fn into_kept(mut self, name: &str, reason: &str) -> Self {
         self.labels.retain(|label, _| !VolumePolicy::reads(label));
         self.directory = None;
@@ -28,25 +27,26 @@ impl Volume {
 }
 
 impl VolumeStore {
-    /// Has a folder for each volume. Names that begin with a dot are free for other uses.
+    /// Returns the directory that has a subdirectory for each volume. Names that start with a dot
+    /// are free for other uses.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Wakes when a named volume has come or gone.
+    /// Returns a receiver that is notified when a named volume is created or removed.
     #[must_use]
     pub fn subscribe(&self) -> tokio::sync::watch::Receiver<()> {
         self.changed.subscribe()
     }
 
-    /// Records that the volume, with the directory that it has now, is the cluster's.
+    /// Records that the volume's current directory holds the data of a cluster volume.
     pub fn mark(&self, name: &str, mark: VolumeMark) -> io::Result<()> {
         self.write_mark(name, mark, |volume| volume.created_at_ms)
     }
 
-    /// The same for a directory that does not continue the volume's data. With a new creation time,
-    /// a standby retains its copy instead of syncing over it.
+    /// Like [`Self::mark`], for a directory that does not continue the volume's data. The volume
+    /// gets a new creation time, so a standby retains its copy instead of syncing over it.
     pub fn mark_as_new(&self, name: &str, mark: VolumeMark) -> io::Result<()> {
         fs::create_dir_all(self.place(name)?.join(CONTENT_DIR))?;
         self.write_mark(name, mark, |volume| now_ms().max(volume.created_at_ms + 1))
@@ -71,7 +71,8 @@ impl VolumeStore {
         )
     }
 
-    /// Renames a volume to `NAME.kept-TIME`, and returns that name; `None` if there is no volume.
+    /// Renames a volume to `NAME.kept-TIME` and returns that name, or `None` if there is no such
+    /// volume.
     pub fn retain(
         &self,
         name: &str,
@@ -82,7 +83,8 @@ impl VolumeStore {
         self.put_aside(name, reason, check_idle)
     }
 
-    /// Makes a kept volume of `staged`, a folder with [`CONTENT_DIR`]; returns its name.
+    /// Turns `staged`, a directory that contains [`CONTENT_DIR`], into a retained volume, and
+    /// returns its name.
     pub fn retain_dir(&self, staged: &Path, volume: Volume, reason: &str) -> io::Result<String> {
         let _turn = self.turn();
         let name = self.kept_name(&volume.name);
@@ -90,13 +92,14 @@ impl VolumeStore {
         Ok(name)
     }
 
-    /// Makes a new volume of `staged`.
+    /// Turns the directory `staged` into a new volume.
     pub fn add(&self, staged: &Path, volume: Volume) -> io::Result<()> {
         let _turn = self.turn();
         self.put(staged, volume)
     }
 
-    /// Makes a volume of `staged`. One of the same name is kept, under the name that is returned.
+    /// Turns `staged` into a volume. If one with the same name exists, it is retained, and its new
+    /// name is returned.
     pub fn replace(
         &self,
         staged: &Path,
@@ -151,7 +154,7 @@ impl VolumeStore {
         Ok(Some(kept))
     }
 
-    /// Fails if the name is taken: no volume's folder is empty.
+    /// Fails if the name is taken, because a volume's directory is never empty.
     fn rename_to(&self, folder: &Path, name: &str) -> io::Result<()> {
         fs::rename(folder, self.place(name)?)?;
         File::open(self.dir())?.sync_all()?;
@@ -179,5 +182,5 @@ impl VolumeStore {
     }
 }
 
-/// Leaves room for the ending within the 255 bytes of a name.
+/// Leaves space for the suffix within the 255 bytes of a file name.
 const STEM_BYTES_MAX: usize = 234;

@@ -28,7 +28,7 @@ pub struct DirectoryIdentity {
     is_mount: bool,
 }
 
-/// Has only the values that its file system keeps stable. Device numbers never are.
+/// Holds only the values that the file system keeps stable. Device numbers are never stable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Inode {
     file_system_type: u64,
@@ -141,7 +141,7 @@ impl VolumeStore {
         volume.directory.map_or(Ok(false), |recorded| recorded.check(&dir))
     }
 
-    /// Checks that a volume's disk accepts writes, with a file that never has a name. A full disk
+    /// Checks that a volume's disk accepts writes, using an unnamed temporary file. A full disk
     /// passes, because a failover would not help.
     pub fn check_writable(&self, name: &str) -> Result<(), DirectoryFault> {
         let mut options = File::options();

@@ -14,7 +14,7 @@ use safefs::mount::{mount_at, propagation};
 use crate::{Volume, VolumeStore};
 
 impl VolumeStore {
-    /// Mounts what its options name, unless it is mounted.
+    /// Mounts the file system that the volume's options name, unless it is already mounted.
     pub fn mount(&self, volume: &Volume) -> Result<(), RuntimeError> {
         if volume.options.is_empty() {
             return Ok(());
@@ -37,13 +37,13 @@ impl VolumeStore {
         })
     }
 
-    /// Mounts those of these volumes that need it.
+    /// Mounts each of the named volumes that has mount options.
     pub fn mount_named(&self, names: &[String]) -> Result<(), RuntimeError> {
         names.iter().try_for_each(|name| self.find(name)?.map_or(Ok(()), |one| self.mount(&one)))
     }
 
-    /// Takes back such a mount; nobody has the volume any more. A disk that a user has mounted on
-    /// a plain volume stays, or the next container would start with the empty mount point.
+    /// Undoes [`Self::mount`] once no container uses the volume. A disk that the user mounted on a
+    /// plain volume stays mounted, or the next container would start with the empty mount point.
     pub fn unmount(&self, name: &str) {
         if self.find(name).is_ok_and(|found| found.is_some_and(|one| !one.options.is_empty())) {
             self.detach(name);
@@ -73,8 +73,9 @@ pub(crate) fn check_options(options: &BTreeMap<String, String>) -> Result<(), Ru
     Ok(())
 }
 
-/// The kernel's file systems of the network take addresses only. Of CIFS the name may stand in the
-/// device alone, as docker takes it (moby, `daemon/volume/local/local_unix.go`, `getMountOptions`).
+/// Resolves host names, because the kernel's network file systems only accept IP addresses. As in
+/// Docker, a CIFS server may be named in the device alone (moby,
+/// `daemon/volume/local/local_unix.go`, `getMountOptions`).
 fn with_addresses(kind: &str, device: &str, words: Vec<String>) -> io::Result<Vec<String>> {
     let is_cifs = matches!(kind, "cifs" | "smb3");
     let names_server = |word: &String| word.starts_with("addr=") || word.starts_with("ip=");
@@ -99,8 +100,8 @@ fn with_address(word: String) -> io::Result<String> {
     Ok(format!("addr={}", address.ip()))
 }
 
-/// Mounts with all that the words say. A first bind takes no other flags (mount(2)), and none takes
-/// a propagation: each needs a call of its own, as mount(8) makes them.
+/// Mounts with all options applied. A new bind mount ignores other flags (mount(2)), and
+/// propagation cannot be combined with anything, so each takes a separate call, as in mount(8).
 fn mount_all(path: &Path, kind: &str, device: &str, words: &[String]) -> io::Result<()> {
     let propagations = words.iter().filter_map(|word| propagation(word));
     let others: Vec<String> =

@@ -22,7 +22,7 @@ use crate::identity::DirectoryIdentity;
 use crate::mount::{check_options, is_mounted};
 use crate::tracker::{Tracker, Watch};
 
-/// One volume, as it was made.
+/// The record of a volume on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Volume {
     /// The version of the record. The store sets it.
@@ -30,16 +30,16 @@ pub struct Volume {
     pub name: String,
     #[serde(default)]
     pub labels: Labels,
-    /// Of the driver `local`: `type`, `device` and `o`, as for mount(8).
+    /// The options of the `local` driver: `type`, `device` and `o`, as for mount(8).
     #[serde(default)]
     pub options: BTreeMap<String, String>,
     pub created_at_ms: u64,
-    /// Made without a name, for one container.
+    /// The volume was created without a name, for a single container.
     #[serde(default)]
     pub anonymous: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mark: Option<VolumeMark>,
-    /// The reason why its data was put aside under this name.
+    /// For a retained volume, the reason why its data was set aside.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kept: Option<String>,
     /// The store records this together with the mark.
@@ -47,12 +47,12 @@ pub struct Volume {
     pub directory: Option<DirectoryIdentity>,
 }
 
-/// Names the volume of the cluster whose data this is.
+/// Identifies the cluster volume whose data a local volume holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeMark {
     pub id: String,
     pub generation: u64,
-    /// The job that brought this data, which must not be done twice.
+    /// The job that produced this data. It must not run twice.
     pub job: Option<u64>,
 }
 
@@ -106,12 +106,12 @@ impl VolumeStore {
         self.turn.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Where the content of a volume is.
+    /// Returns the directory that holds the volume's files.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name).join(CONTENT_DIR)
     }
 
-    /// The volume whose content is at a path.
+    /// Returns the name of the volume whose files are at `path`.
     pub fn name_of(&self, path: &Path) -> Option<String> {
         let mut parts = path.strip_prefix(&self.dir).ok()?.components();
         let name = parts.next()?.as_os_str().to_string_lossy().into_owned();
@@ -139,7 +139,8 @@ impl VolumeStore {
         names.iter().filter_map(|name| self.find(name).transpose()).collect()
     }
 
-    /// The volume of that name, made when there is none; one that is there must be as asked for.
+    /// Returns the volume with this name, and creates it if necessary. Fails if it exists with
+    /// other options.
     pub fn get_or_create(&self, wanted: &Volume) -> Result<Volume, RuntimeError> {
         types::check_volume_name("name", &wanted.name)
             .map_err(|fault| invalid("name", fault.message))?;
@@ -226,7 +227,7 @@ impl VolumeStore {
         Box::pin(blocking("remove a volume", move || store.remove_blocking(&name, permit)))
     }
 
-    /// Removes a volume with all that it holds. The caller has seen to it that nobody has it.
+    /// Removes a volume and all of its files. The caller must make sure that no container uses it.
     pub fn remove_blocking(&self, name: &str, _: Permit) -> Result<(), RuntimeError> {
         self.detach(name);
         let turn = self.turn();
@@ -257,7 +258,7 @@ impl VolumeStore {
     }
 }
 
-/// 64 hexadecimal digits, as docker's anonymous volumes have them.
+/// Returns 64 random hexadecimal digits, like the name of an anonymous volume in Docker.
 #[must_use]
 pub fn random_name() -> String {
     let mut bytes = [0; 32];
@@ -266,8 +267,8 @@ pub fn random_name() -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A damaged record counts as none, so that it affects only its own volume. The files stay, and
-/// belong to the volume again when it is created anew.
+/// Treats a damaged record as missing, so that it affects only its own volume. The files stay, and
+/// belong to the volume again once it is recreated.
 pub(crate) fn read_record(path: &Path) -> io::Result<Option<Volume>> {
     use io::ErrorKind::{InvalidData, UnexpectedEof};
     match safefs::read_record(path) {
@@ -278,7 +279,7 @@ pub(crate) fn read_record(path: &Path) -> io::Result<Option<Volume>> {
 
 pub(crate) const FORMAT: u32 = 1;
 pub(crate) const RECORD: &str = "volume.json";
-/// Begins the name of a folder that is being deleted, as that of no volume does.
+/// The prefix of a directory that is being deleted. No volume name starts with a dot.
 const REMOVED: &str = ".removed-";
 /// Docker's label for a volume that was created without a name.
 const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";

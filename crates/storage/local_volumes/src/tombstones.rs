@@ -1,8 +1,8 @@
-//! Tombstones: empty files that name the cluster's volumes which a user has removed here.
+//! Records which cluster volumes a user has removed on this node, as empty files named by volume
+//! ID.
 //!
-//! Owns: their folder. Does not know: copies.
-//! Invariant: a tombstone is written before the data goes, so data that is gone without one is
-//! lost, and its copy must stay. All calls block.
+//! The tombstone is written before the data is deleted. Data that is missing without a tombstone
+//! was therefore lost, and its standby must keep its copy.
 
 use std::fs::{self, File};
 use std::io;
@@ -29,7 +29,7 @@ impl VolumeStore {
         files.filter_map(|file| file.ok()?.file_name().to_str()?.parse().ok()).collect()
     }
 
-    /// For a volume that has data again, or that the cluster has forgotten.
+    /// Removes the tombstone of a volume that has data again, or that the cluster has forgotten.
     pub fn remove_tombstone(&self, id: &str) -> io::Result<()> {
         match fs::remove_file(self.tombstones_dir().join(id)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

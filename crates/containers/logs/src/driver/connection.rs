@@ -1,9 +1,7 @@
-//! The way to a receiver of log lines, and how much of it has arrived.
+//! Connects to a log receiver over TCP, TLS, UDP or a Unix socket, and tracks what it has received.
 //!
-//! Owns: sockets, TLS on them, and what the other end has not acknowledged.
-//! Does not know: what a message says.
-//! Invariant: a message counts as arrived when the other end has it, not when it was written: a
-//! write only fills the kernel's buffer (send(2)).
+//! On a stream, a message counts as delivered only once the other end has acknowledged it. A
+//! successful write merely fills the kernel's buffer (send(2)).
 
 #![allow(unsafe_code)]
 
@@ -25,12 +23,12 @@ pub(super) enum End {
     Datagrams(UnixDatagram),
 }
 
-/// Party that acknowledges the arrival of messages.
+/// Who acknowledges that a message was delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Witness {
     /// The other end's kernel.
     Kernel,
-    /// The receiver, by the name of each message.
+    /// The receiver itself, which echoes each message's ID.
     Receiver,
 }
 
@@ -40,16 +38,15 @@ pub(super) struct Stream {
     witness: Witness,
     written: u64,
     on_the_way: VecDeque<Mark>,
-    /// Bytes from the receiver that were not looked at yet.
+    /// Bytes from the receiver that have not been processed yet.
     said: Vec<u8>,
 }
 
-/// A place in the stream.
+/// A position in the stream, and the log position that it corresponds to.
 struct Mark {
     ends_at: u64,
     since: Instant,
     name: String,
-    /// Of the log.
     place: u64,
 }
 
@@ -104,8 +101,8 @@ impl End {
         .await
     }
 
-    /// All that was sent so far leads to `place` in the log; the last message has a `name`. Answers
-    /// the last place whose messages have arrived.
+    /// Notes that the messages sent so far cover the log up to `place`, and that the last one has
+    /// the ID `name`. Returns the latest log position that has been delivered.
     pub(super) fn mark(&mut self, place: u64, name: &str) -> io::Result<Option<u64>> {
         let Self::Stream(stream) = self else { return Ok(Some(place)) };
         stream.on_the_way.push_back(Mark {
@@ -117,10 +114,8 @@ impl End {
         stream.arrived()
     }
 
-    /// As [`End::mark`] answers.
-    ///
-    /// # Errors
-    /// The other end has gone, or takes nothing any more.
+    /// Returns the latest log position that has been delivered. Fails if the receiver has closed
+    /// the connection or stopped reading.
     pub(super) fn arrived(&mut self) -> io::Result<Option<u64>> {
         match self {
             Self::Stream(stream) => stream.arrived(),
@@ -128,7 +123,7 @@ impl End {
         }
     }
 
-    /// `true` if no message is still on the way to the receiver.
+    /// Returns `true` if no message is waiting to be acknowledged.
     pub(super) fn is_settled(&self) -> bool {
         match self {
             Self::Stream(stream) => stream.on_the_way.is_empty(),
@@ -177,7 +172,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Sends what TLS has made of it.
+    /// Sends the pending TLS records.
     async fn flush(&mut self) -> io::Result<()> {
         let mut bytes = Vec::new();
         if let Some(tls) = &mut self.tls {
@@ -188,7 +183,7 @@ impl Stream {
         self.write(&bytes).await
     }
 
-    /// Reads what the receiver says, which only few do, and whether it is there.
+    /// Reads whatever the receiver has sent, which also reveals a closed connection.
     fn listen(&mut self) -> io::Result<()> {
         let mut buffer = [0; 4096];
         loop {
@@ -261,8 +256,9 @@ impl Socket {
         }
     }
 
-    /// Bytes that the other end has not acknowledged (tcp(7), `SIOCOUTQ`). Of a local socket it is
-    /// the memory of what was not read: more than the bytes, and nothing when all was.
+    /// Returns the bytes that the other end has not acknowledged (tcp(7), `SIOCOUTQ`). For a Unix
+    /// socket this is the memory that unread data occupies: more than its length, and zero once
+    /// everything was read.
     fn unacknowledged(&self) -> io::Result<u64> {
         let fd = match self {
             Self::Tcp(socket) => socket.as_raw_fd(),
@@ -275,7 +271,7 @@ impl Socket {
     }
 }
 
-/// Where a text ends in what was said.
+/// Returns the offset at which `name` ends in the received bytes.
 fn find(said: &[u8], name: &[u8]) -> Option<usize> {
     said.windows(name.len().max(1)).position(|window| window == name).map(|at| at + name.len())
 }
@@ -291,10 +287,10 @@ async fn in_time<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> 
     tokio::time::timeout(SEND_LIMIT, work).await.map_err(late)?
 }
 
-/// For a message to be written, and to be acknowledged.
+/// How long writing a message, or waiting for its acknowledgement, may take.
 const SEND_LIMIT: Duration = Duration::from_secs(30);
 
-/// For a receiver to read what its kernel has taken.
+/// How long a receiver may take to read data that its kernel has accepted.
 const READ_LIMIT: Duration = Duration::from_secs(1);
 
 #[cfg(test)]

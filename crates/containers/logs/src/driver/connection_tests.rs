@@ -1,4 +1,4 @@
-//! Receivers that read, that go away, and that say what they have.
+//! Tests delivery tracking against receivers that read, disconnect or acknowledge.
 
 use std::net::{TcpListener, TcpStream as Peer};
 
@@ -24,7 +24,7 @@ fn server_config() -> Arc<ServerConfig> {
     Arc::new(config.unwrap())
 }
 
-/// Connected, with the receiver's side.
+/// Returns a connection and the receiver's end of it.
 async fn connected(witness: Witness) -> (End, Peer) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let to = LogAddress::Tcp(listener.local_addr().unwrap().to_string());

@@ -1,9 +1,9 @@
-//! A line in the words of each receiver.
+//! Formats log lines for syslog (RFC 3164 and RFC 5424), GELF 1.1, Fluentd's forward protocol and
+//! journald.
 //!
-//! Owns: syslog (RFC 3164, RFC 5424), GELF 1.1, Fluentd's forward protocol, and the journal's; and
-//! what becomes of a line that the node keeps in pieces.
-//! Does not know: sockets. Invariant: text of a container stays text: it ends no message and adds
-//! no field.
+//! The shim splits very long lines. Depending on the protocol, the parts are joined again here or
+//! marked as partial. A container's output is always treated as data: it can neither end a message
+//! nor add a field.
 
 #![allow(unsafe_code)]
 
@@ -18,13 +18,13 @@ use types::{LogAddress, LogDriver, container_id_of};
 
 use crate::ContainerMetadata;
 
-/// Everything about one container that stands in its messages.
+/// Formats the messages of one container.
 pub(super) struct Form {
     kind: Kind,
-    /// On a stream, where a message has to say where it ends.
+    /// The transport is a stream, so messages need framing.
     is_stream: bool,
-    /// Messages of RFC 5424 say how long they are (RFC 6587, 3.4.1). Docker's do on TLS only, and
-    /// receivers on plain TCP read up to the end of the line.
+    /// RFC 5424 messages are prefixed with their length (RFC 6587, 3.4.1). Docker does this only
+    /// over TLS, so receivers on plain TCP read up to the newline.
     counts_bytes: bool,
     host: String,
     pub(super) tag: String,
@@ -34,17 +34,17 @@ pub(super) struct Form {
     image_id: String,
     command: String,
     created: f64,
-    /// Labels and variables that were asked for.
+    /// The labels and environment variables that the log options select.
     extra: Vec<(String, String)>,
-    /// Messages so far, which names them.
+    /// The number of messages so far, from which their IDs are derived.
     count: u64,
     /// Time of the last line that all messages so far hold.
     place: u64,
-    /// The line of each stream whose end is still to come.
+    /// For stdout and stderr, the long line whose end has not been read yet.
     open: [Option<LongLine>; 2],
 }
 
-/// A line that is longer than those the node keeps whole.
+/// A line that was too long for the shim to store in one piece.
 #[derive(Clone, Debug, Default)]
 struct LongLine {
     begun_ns: u64,
@@ -55,7 +55,7 @@ struct LongLine {
     text: Vec<u8>,
 }
 
-/// One of several messages that are a line together.
+/// One of several messages that together hold one line.
 struct Piece {
     name: String,
     number: u32,
@@ -73,15 +73,15 @@ enum Kind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Fluentd {
-    /// Times have nanoseconds.
+    /// Timestamps have nanosecond precision.
     fine: bool,
-    /// The receiver is asked to acknowledge.
+    /// The receiver is asked to acknowledge each message.
     named: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SyslogForm {
-    /// Without a host: of a local socket.
+    /// The format for a local socket, without a host name.
     Local,
     Rfc3164,
     Rfc5424,
@@ -145,7 +145,8 @@ impl Form {
         self.id.get(..12).unwrap_or(&self.id)
     }
 
-    /// Docker's names for tags. Blanks would end it in syslog.
+    /// Expands Docker's placeholders in a tag. The result has no spaces, because they would end the
+    /// tag in syslog.
     fn tagged(&self, template: &str) -> String {
         let mut tag = if template.is_empty() { "{{.ID}}" } else { template }.to_owned();
         for (name, value) in [
@@ -162,12 +163,12 @@ impl Form {
         tag.replace(char::is_whitespace, "_")
     }
 
-    /// Drops the state of lines that were begun on another connection: they are begun again.
+    /// Forgets the partial lines of a previous connection, which will be read again.
     pub(super) fn begin(&mut self) {
         self.open = [None, None];
     }
 
-    /// `true` if the receiver acknowledges messages by their names.
+    /// Returns `true` if the receiver acknowledges messages by their IDs.
     pub(super) fn names_messages(&self) -> bool {
         matches!(self.kind, Kind::Fluentd(Fluentd { named: true, .. }))
     }
@@ -181,7 +182,7 @@ impl Form {
         self.open.iter().flatten().map(|open| open.begun_ns).fold(self.place, u64::min)
     }
 
-    /// A line may take several datagrams, and a piece of one may have to wait for the others.
+    /// Formats a line. It may need several datagrams, or none yet if it is part of a longer line.
     pub(super) fn messages(&mut self, line: &LogLine) -> Vec<Vec<u8>> {
         self.place = line.at_ns;
         let is_error = line.stream == LogStream::Stderr;
@@ -213,7 +214,7 @@ impl Form {
         self.whole(is_error, line.at_ns, text, Some(&piece))
     }
 
-    /// Returns messages with the text that still waits when no more lines will come.
+    /// Returns messages for the text that is still buffered when the log ends.
     pub(super) fn rest(&mut self) -> Vec<Vec<u8>> {
         let open = std::mem::take(&mut self.open);
         let mut messages = Vec::new();
@@ -304,7 +305,8 @@ impl Form {
         pieces.enumerate().map(|(number, piece)| [&head(number), piece].concat()).collect()
     }
 
-    /// `[tag, time, record]` in MessagePack, with `{chunk: name}` where it is to be acknowledged.
+    /// Encodes `[tag, time, record]` in MessagePack, plus `{chunk: ID}` if an acknowledgement is
+    /// wanted.
     fn fluentd(
         &self,
         how: Fluentd,
@@ -379,8 +381,8 @@ impl Form {
 }
 
 impl Piece {
-    /// Docker's names (moby, `daemon/logger/fluentd/fluentd.go` and `journald/journald.go`), by
-    /// which receivers put lines together again.
+    /// Returns Docker's fields for partial messages, which receivers use to join lines (moby,
+    /// `daemon/logger/fluentd/fluentd.go` and `journald/journald.go`).
     fn marks(&self) -> Vec<(String, String)> {
         let marks = [
             ("partial_message", "true".to_owned()),
@@ -392,7 +394,7 @@ impl Piece {
     }
 }
 
-/// Those that are named, with commas between them, or that the pattern fits.
+/// Selects the entries that are in the comma-separated `names` or that match `pattern`.
 fn choose(all: &BTreeMap<String, String>, names: &str, pattern: &str) -> Vec<(String, String)> {
     let names: Vec<&str> = names.split(',').collect();
     let pattern = match pattern {
@@ -412,7 +414,7 @@ fn choose(all: &BTreeMap<String, String>, names: &str, pattern: &str) -> Vec<(St
     wanted.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-/// With its length, so that it may hold anything.
+/// Appends a field with a length prefix, so that its value may contain any byte.
 fn field(message: &mut Vec<u8>, name: &str, value: &[u8]) {
     message.extend(name.as_bytes());
     message.push(b'\n');
@@ -421,14 +423,14 @@ fn field(message: &mut Vec<u8>, name: &str, value: &[u8]) {
     message.push(b'\n');
 }
 
-/// A text of MessagePack.
+/// Appends a MessagePack string.
 fn pack(into: &mut Vec<u8>, text: &[u8]) {
     into.push(0xdb);
     into.extend((text.len() as u32).to_be_bytes());
     into.extend(text);
 }
 
-/// `Jan  2 15:04:05` of the node's own clock, as RFC 3164 wants it (4.1.2).
+/// Formats `Jan  2 15:04:05` in local time, as RFC 3164 requires (4.1.2).
 fn stamp(seconds: u64) -> String {
     let seconds = seconds as libc::time_t;
     // SAFETY: all of it may be zero, and the call fills it in.
@@ -442,7 +444,7 @@ fn stamp(seconds: u64) -> String {
 const MONTHS: [&str; 12] =
     ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
 
-/// By name or number; docker's default is that of daemons.
+/// Accepts a name or a number. Docker's default is `daemon`.
 fn facility(text: &str) -> u8 {
     let known = FACILITIES.iter().position(|name| *name == text);
     let number = known.or_else(|| text.parse().ok()).filter(|number| *number < FACILITIES.len());
@@ -476,10 +478,10 @@ const FACILITIES: [&str; 24] = [
     "local7",
 ];
 
-/// Fits into a packet on most ways.
+/// Fits into one packet on most networks.
 const GELF_PIECE_BYTES: usize = 1_400;
 
-/// More would be refused: a message has at most so many pieces.
+/// Receivers reject a message with more chunks.
 const GELF_PIECES_MAX: usize = 128;
 
 /// A longer line becomes several messages.

@@ -1,4 +1,4 @@
-//! Messages as their receivers read them.
+//! Tests that messages have the form that their receivers expect.
 
 use bytes::Bytes;
 
@@ -111,7 +111,7 @@ fn fluentd_gets_dockers_names_and_marks_of_pieces() {
     assert!(!text(&form.messages(&line(3, "next\n"))).contains("partial"));
 }
 
-/// The text that follows a key: a mark, four bytes of length, and itself.
+/// Returns the string that follows `key`: a type byte, four bytes of length, and the text.
 fn packed_value(message: &[u8], key: &str) -> String {
     let at = message.windows(key.len()).position(|window| window == key.as_bytes()).unwrap();
     let (length, rest) = message[at + key.len() + 1..].split_first_chunk().unwrap();

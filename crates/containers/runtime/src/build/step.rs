@@ -1,8 +1,7 @@
-//! The container of one RUN step.
+//! Runs the container of one `RUN` step.
 //!
-//! Owns: its whole life. Does not know: what its mounts stand for.
-//! Invariant: it has no record and is in no list, so no client sees it, and the next daemon kills
-//! it as a leftover. Its mount points lie in a layer of their own, which is thrown away.
+//! The container has no record and is in no list, so clients never see it, and the next daemon
+//! kills it as a leftover. Its mount points are in a separate layer, which is discarded.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -35,15 +34,15 @@ pub struct StepConfig {
     pub sources: BTreeMap<String, StepSource>,
     pub secrets: Vec<MountedDataFile>,
     pub limits: Limits,
-    /// Empty: the daemon's.
+    /// If empty, the daemon's cgroup parent is used.
     pub cgroup_parent: String,
 }
 
 #[derive(Debug)]
 pub struct StepSource {
-    /// Not empty.
+    /// Must not be empty.
     pub snapshot: Snapshot,
-    /// The mount's subpath is one.
+    /// The mount's subpath is a directory.
     pub is_directory: bool,
 }
 
@@ -54,8 +53,8 @@ pub enum StepEnd {
 }
 
 impl ContainerRuntime {
-    /// Runs a step, and sends its output with `true` for standard error. It is killed when the
-    /// receiver is dropped; `held` lives until its processes are gone.
+    /// Runs a step and sends its output, with `true` for stderr. Dropping the receiver kills the
+    /// step. `held` is dropped once its processes are gone.
     pub fn run_step(
         &self,
         config: StepConfig,
@@ -163,7 +162,7 @@ fn prepare(inner: &Arc<Inner>, step: &StepConfig) -> Result<Container, RuntimeEr
     Ok(container)
 }
 
-/// Targets that lie in the root file system, and not in another mount.
+/// Returns the mount targets that are in the root file system rather than in another mount.
 fn mount_points(step: &StepConfig, spec: &Config) -> Vec<(PathBuf, PathKind)> {
     let mut points: Vec<(PathBuf, PathKind)> = Vec::new();
     for mount in &spec.mounts {

@@ -1,8 +1,8 @@
-//! The files in which drivers describe their devices.
+//! Parses the files in which drivers describe their devices, up to version 1.1 of the Container
+//! Device Interface.
 //!
-//! Owns: their format, that of the Container Device Interface up to version 1.1.
-//! Does not know: containers.
-//! Invariant: a file that asks for something we cannot do gives no devices, and says why.
+//! A file that needs an unsupported feature provides no devices, and its error is kept for the
+//! user.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -74,7 +74,7 @@ pub(crate) struct Hook {
     pub(super) timeout: Option<u32>,
 }
 
-/// Reads JSON and YAML, of which the first is a part.
+/// Parses YAML or JSON, which is a subset of YAML.
 pub(crate) fn parse(text: &str) -> Result<CdiFile, String> {
     let file: CdiFile = serde_saphyr::from_str(text).map_err(|error| first_line(&error))?;
     let major = file.cdi_version.split('.').next().and_then(|major| major.parse::<u32>().ok());
@@ -90,12 +90,12 @@ pub(crate) fn parse(text: &str) -> Result<CdiFile, String> {
     Ok(file)
 }
 
-/// The rest shows where in the file it is.
+/// The remaining lines only show an excerpt of the file.
 fn first_line(error: &serde_saphyr::Error) -> String {
     error.to_string().lines().next().unwrap_or_default().to_owned()
 }
 
-/// All files of a folder, by name, with what is wrong with those that cannot be read.
+/// Reads all files of a directory in name order, each with its own result.
 pub(super) fn read_all(dir: &Path) -> Vec<(PathBuf, Result<CdiFile, String>)> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let is_ours = |path: &PathBuf| {
@@ -115,9 +115,9 @@ pub(super) fn read_all(dir: &Path) -> Vec<(PathBuf, Result<CdiFile, String>)> {
     paths.into_iter().map(|path| (path.clone(), read(&path))).collect()
 }
 
-/// A driver writes one file; those of a machine with many kinds of devices are a few.
+/// Each driver writes one file, so even a large machine has only a few.
 const FILES_MAX: usize = 256;
-/// One with eight graphics cards and all their libraries has some 100 kB.
+/// A file for eight GPUs and all of their libraries has about 100 kB.
 const FILE_BYTES_MAX: u64 = 4 * 1024 * 1024;
 
 #[cfg(test)]

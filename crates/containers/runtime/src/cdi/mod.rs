@@ -1,8 +1,7 @@
-//! Devices by name: graphics cards and others whose drivers say what a container needs for them.
+//! Gives containers GPUs and other named devices, using the Container Device Interface (CDI).
 //!
-//! Owns: which device a request means, and what it adds to a container's configuration.
-//! Does not know: drivers; their files say everything.
-//! Invariant: what cannot be given as asked for is refused, with the names that this node has.
+//! The drivers' files say what each device adds to a container's configuration. A request that
+//! cannot be met is rejected with an error that lists this node's devices.
 
 mod file;
 
@@ -19,7 +18,7 @@ pub(crate) use self::file::parse;
 use self::file::{CdiFile, Edits, Node};
 use crate::spec::find_devices;
 
-/// All devices of this node that have a name, and what is wrong with files that gave none.
+/// The named devices of this node, and the errors of the files that could not be used.
 pub(crate) struct Devices {
     /// By their whole name, such as `nvidia.com/gpu=0`: the file, and the place in it.
     known: BTreeMap<String, (Arc<CdiFile>, usize)>,
@@ -27,7 +26,7 @@ pub(crate) struct Devices {
 }
 
 impl Devices {
-    /// A device of a later folder takes the place of one of the same name.
+    /// A device in a later directory overrides one with the same name.
     pub(crate) fn read(dirs: &[PathBuf]) -> Self {
         let mut devices = Self { known: BTreeMap::new(), problems: Vec::new() };
         for dir in dirs {
@@ -53,7 +52,7 @@ impl Devices {
         self.known.keys().take(limits::REPORTED_DEVICES_MAX).cloned().collect()
     }
 
-    /// Adds what the devices need to a container.
+    /// Adds everything that the requested devices need to a container's configuration.
     pub(crate) fn inject(
         &self,
         requests: &[DeviceRequest],
@@ -113,8 +112,8 @@ fn apply(edits: &Edits, config: &mut Config) -> Result<(), RuntimeError> {
     Ok(())
 }
 
-/// Where the file does not say which device it is, the host's own node does. Its owner and mode are
-/// no matter of the host: as with docker, everybody in the container may open it
+/// If the file gives no device numbers, those of the host's node are used. The host's owner and
+/// mode are not: as in Docker, every user in the container may open the device
 /// (`cncf-tags/container-device-interface`, `pkg/cdi/container-edits.go`, with runc's 0666).
 fn add_node(node: &Node, config: &mut Config) -> Result<(), RuntimeError> {
     let host = if node.host_path.as_os_str().is_empty() { &node.path } else { &node.host_path };
@@ -175,7 +174,7 @@ fn add_hook(hook: &file::Hook, config: &mut Config) -> Result<(), RuntimeError> 
 
 const NO_PERMISSIONS: &str = "none";
 
-/// In an error; a machine with many cards has more than anybody reads.
+/// How many device names an error lists.
 const NAMES_SHOWN: usize = 16;
 
 #[cfg(test)]

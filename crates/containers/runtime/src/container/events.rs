@@ -1,8 +1,7 @@
-//! Changes of a container, and the order in which they become known.
+//! Applies changes to a container's phase and health, and publishes them as events.
 //!
-//! Owns: which change is which event.
-//! Does not know: who listens.
-//! Invariant: first the facts show a change, then its event is told, then those who wait wake.
+//! The order is fixed: the container's state changes first, then the event is published, and only
+//! then do waiters wake up.
 
 use std::sync::{Arc, PoisonError, Weak};
 
@@ -14,7 +13,7 @@ use crate::events::{ContainerEvent, RuntimeEvent};
 use crate::record::ContainerRecord;
 
 impl Container {
-    /// The container of a build step, of which no event is told.
+    /// Creates the container of a build step, which publishes no events.
     pub(crate) fn unlisted(inner: &Arc<Inner>, record: ContainerRecord) -> Self {
         Self {
             runtime: Weak::new(),
@@ -29,12 +28,12 @@ impl Container {
         }
     }
 
-    /// The container, or this run of it, is no more: whoever still waits for it stops.
+    /// Wakes everyone who still waits for a container, or a run of it, that no longer exists.
     pub(crate) fn end_waiting(&self) {
         self.announce(Phase::Lost);
     }
 
-    /// `true` if there will be no more output.
+    /// Returns `true` if there will be no more output.
     pub(crate) fn is_over(&self) -> bool {
         self.announced.borrow().has_ended()
     }
@@ -98,8 +97,8 @@ impl Container {
     }
 }
 
-/// Docker's.
+/// The number of health check results that Docker keeps.
 const CHECKS_KEPT: usize = 5;
 
-/// Docker's exit code of a container whose end nobody saw.
+/// Docker's exit code for a container whose exit was not observed.
 const LOST_CODE: i32 = 255;

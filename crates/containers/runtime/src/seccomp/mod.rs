@@ -1,18 +1,18 @@
-//! The default system call filter, equal in effect to Docker's.
+//! Compiles the default seccomp filter, which has the same effect as Docker's.
 //!
-//! Owns: compiling the table into classic BPF for this machine's architecture and those it can
-//! also run (i386 and x32 beside x86_64, arm beside aarch64).
-//! Does not know: how a filter is loaded; the shim does that inside the container.
-//! Invariant: every path through a filter ends in a return, jumps only go forward, and a number
-//! that is not in the table is refused: EPERM below the newest known call, ENOSYS above it, so
-//! that a C library falls back where the table is older than the kernel.
+//! The output is classic BPF for this machine's architecture and for those that it can also run:
+//! i386 and x32 on x86_64, and arm on aarch64. The shim loads it inside the container.
+//!
+//! Every path through a filter ends in a return, and jumps only go forward. A system call that is
+//! not in the table fails with EPERM, or with ENOSYS if it is newer than all known ones, so that a
+//! C library can fall back to an older call.
 
 pub(crate) mod profile;
 mod table;
 
 use crate::capability;
 
-/// One system call and who may make it.
+/// A system call and the rule that allows it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Row {
     pub(crate) name: &'static str,
@@ -25,7 +25,7 @@ pub(crate) struct Row {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
     Always,
-    /// With any capability of this set.
+    /// Allowed with any capability of this set.
     Any(u64),
     X86Host,
     ArmHost,
@@ -39,10 +39,10 @@ pub(crate) enum Rule {
     Personality,
 }
 
-/// Marks a call that an architecture does not have.
+/// Marks a system call that an architecture does not have.
 pub(crate) const NO_NUMBER: u32 = u32::MAX;
 
-/// Machine of the host.
+/// The host's CPU architecture.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Machine {
     X86_64,
@@ -50,7 +50,7 @@ pub enum Machine {
 }
 
 impl Machine {
-    /// The one this program was built for; `None` where no filter can be made.
+    /// Returns the architecture that this binary was built for, or `None` if it has no filter.
     #[must_use]
     pub fn current() -> Option<Self> {
         match std::env::consts::ARCH {
@@ -70,14 +70,14 @@ pub struct Instruction {
     pub value: u32,
 }
 
-/// The filter for a container with these capabilities.
+/// Compiles the filter for a container with these capabilities.
 #[must_use]
 pub fn compile(machine: Machine, capabilities: u64) -> Vec<Instruction> {
     assemble(machine, |abi| section(machine, abi, capabilities))
 }
 
-/// One filter of the decisions for each ABI that the machine runs, with the number in the
-/// accumulator.
+/// Combines the code for each ABI that the machine runs into one filter. Each part starts with the
+/// system call number in the accumulator.
 fn assemble(machine: Machine, compiled: impl Fn(Abi) -> Vec<Instruction>) -> Vec<Instruction> {
     let mut program = vec![load(OFFSET_ARCH)];
     match machine {
@@ -102,7 +102,7 @@ fn assemble(machine: Machine, compiled: impl Fn(Abi) -> Vec<Instruction>) -> Vec
     program
 }
 
-/// The bytes that the shim loads: eight an instruction, in this machine's order.
+/// Serializes a filter for the shim, with eight bytes per instruction in native byte order.
 #[must_use]
 pub fn to_bytes(program: &[Instruction]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(program.len() * 8);
@@ -114,7 +114,7 @@ pub fn to_bytes(program: &[Instruction]) -> Vec<u8> {
     bytes
 }
 
-/// Numbering and argument width of a call.
+/// A system call ABI, which determines the numbers and the width of arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Abi {
     X86_64,
@@ -132,7 +132,7 @@ impl Abi {
     }
 }
 
-/// Decision of the filter on a system call.
+/// The filter's decision on a system call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Allow,
@@ -159,7 +159,7 @@ fn verdict(row: &Row, machine: Machine, capabilities: u64) -> Verdict {
     }
 }
 
-/// The decision for one ABI, with the number in the accumulator.
+/// Compiles the code for one ABI. It expects the system call number in the accumulator.
 fn section(machine: Machine, abi: Abi, capabilities: u64) -> Vec<Instruction> {
     let mut calls: Vec<(u32, Verdict)> = table::SYSCALLS
         .iter()
@@ -172,8 +172,8 @@ fn section(machine: Machine, abi: Abi, capabilities: u64) -> Vec<Instruction> {
     search(&ranges, &|verdict| leaf(abi, *verdict))
 }
 
-/// From each number on, the decision about it, of calls in their order. What is not among them gets
-/// `otherwise`, and what is newer than all `newer`.
+/// Groups sorted calls into ranges of numbers with the same decision. Gaps get `otherwise`, and
+/// numbers above the last call get `newer`.
 fn ranges<V: Clone + PartialEq>(calls: Vec<(u32, V)>, otherwise: &V, newer: &V) -> Vec<(u32, V)> {
     let newest = calls.iter().map(|(n, _)| *n).filter(|n| !is_private(*n)).max().unwrap_or(0);
     let mut ranges: Vec<(u32, V)> = Vec::new();
@@ -193,12 +193,12 @@ fn ranges<V: Clone + PartialEq>(calls: Vec<(u32, V)>, otherwise: &V, newer: &V) 
     ranges
 }
 
-/// Numbers that arm keeps for itself; they say nothing about the kernel's age.
+/// Returns `true` for arm's private numbers, which say nothing about the kernel's age.
 fn is_private(number: u32) -> bool {
     number & !X32_BIT >= 0xf_0000
 }
 
-/// A balanced tree of comparisons down to the range.
+/// Builds a balanced tree of comparisons that finds the range.
 fn search<V>(ranges: &[(u32, V)], leaf: &dyn Fn(&V) -> Vec<Instruction>) -> Vec<Instruction> {
     match ranges {
         [] => vec![answer(RETURN_EPERM)],
@@ -210,7 +210,7 @@ fn search<V>(ranges: &[(u32, V)], leaf: &dyn Fn(&V) -> Vec<Instruction>) -> Vec<
     }
 }
 
-/// Ends with a return on every path.
+/// Every path through the result ends in a return.
 fn leaf(abi: Abi, verdict: Verdict) -> Vec<Instruction> {
     match verdict {
         Verdict::Allow => vec![answer(RETURN_ALLOW)],
@@ -242,7 +242,7 @@ fn leaf(abi: Abi, verdict: Verdict) -> Vec<Instruction> {
     }
 }
 
-/// Where arguments have 64 bits, a value whose upper half is not zero gets `otherwise`.
+/// On a 64-bit ABI, returns `otherwise` for an argument whose upper half is not zero.
 fn high_word(abi: Abi, otherwise: u32, rest: &[Instruction]) -> Vec<Instruction> {
     if abi.has_32_bit_arguments() {
         return rest.to_vec();
@@ -252,7 +252,7 @@ fn high_word(abi: Abi, otherwise: u32, rest: &[Instruction]) -> Vec<Instruction>
     all
 }
 
-/// `from` when the accumulator is at least `value`, `below` otherwise.
+/// Runs `from` if the accumulator is at least `value`, and `below` otherwise.
 fn branch_at_least(
     value: u32,
     below: Vec<Instruction>,
@@ -264,7 +264,7 @@ fn branch_at_least(
     all
 }
 
-/// `then` when the accumulator is `value`; otherwise goes on behind it.
+/// Runs `then` if the accumulator equals `value`, and skips it otherwise.
 fn branch_equal(value: u32, then: Vec<Instruction>) -> Vec<Instruction> {
     let mut all = vec![jump(JUMP_EQUAL, value, 1, 0), skip(then.len())];
     all.extend(then);
@@ -283,7 +283,7 @@ const fn jump(code: u16, value: u32, jump_true: u8, jump_false: u8) -> Instructi
     Instruction { code, jump_true, jump_false, value }
 }
 
-/// Over any number of instructions; conditional jumps reach 255 only.
+/// An unconditional jump. Conditional ones can skip only 255 instructions.
 fn skip(instructions: usize) -> Instruction {
     Instruction { code: 0x05, jump_true: 0, jump_false: 0, value: instructions as u32 }
 }
@@ -318,7 +318,7 @@ const CLONE_NAMESPACES: u32 = 0x7e02_0000;
 const AF_ALG: u32 = 38;
 const AF_VSOCK: u32 = 40;
 
-/// Linux, Linux32 (8), with UNAME26 (0x20000), and the question.
+/// Linux and Linux32 (8), each also with UNAME26 (0x20000), and the value that only queries.
 const PERSONALITIES: [u32; 5] = [0, 8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 
 #[cfg(test)]

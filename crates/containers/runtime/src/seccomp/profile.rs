@@ -1,9 +1,7 @@
-//! System call filters that a user writes, in the JSON of docker's `--security-opt seccomp=FILE`.
+//! Compiles a custom seccomp profile, in the JSON format of Docker's `--security-opt seccomp=FILE`.
 //!
-//! Owns: reading a profile, and the comparison of arguments.
-//! Does not know: where the text comes from.
-//! Invariant: a call that is to be refused and whose name is not known makes the whole profile
-//! invalid; it never slips through.
+//! If a profile denies a system call whose name is unknown, the whole profile is rejected, so that
+//! the call cannot slip through.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +51,7 @@ struct Condition {
     min_kernel: String,
 }
 
-/// For whom a profile is compiled.
+/// The machine and the container that a profile is compiled for.
 #[derive(Clone, Copy)]
 pub(crate) struct Host {
     pub(crate) machine: Machine,
@@ -91,10 +89,7 @@ impl Host {
     }
 }
 
-/// The filter that a profile describes.
-///
-/// # Errors
-/// In words, what is wrong with the profile.
+/// Compiles a profile. The error is a message that says what is wrong with it.
 pub(crate) fn compile(text: &[u8], host: Host) -> Result<Vec<Instruction>, String> {
     let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
     let profile: Profile = serde_json::from_slice(text).map_err(|error| error.to_string())?;
@@ -157,7 +152,7 @@ fn conditions(rule: &Rule) -> &[Argument] {
     rule.args.as_deref().unwrap_or_default()
 }
 
-/// `then` when the argument is as wanted; else goes on behind it.
+/// Runs `then` if the argument matches, and skips it otherwise.
 fn when(argument: &Argument, then: Vec<Instruction>) -> Result<Vec<Instruction>, String> {
     if argument.index > 5 {
         return Err(format!("args: index {} is above 5", argument.index));
@@ -225,7 +220,7 @@ const EPERM: u32 = 1;
 const JUMP_GREATER: u16 = 0x25;
 const X32: u32 = 0x4000_0000;
 
-/// Calls that docker's default allows nobody, in the order of [`Abi`].
+/// The system calls that Docker's default never allows, with their numbers in the order of [`Abi`].
 const OTHERS: &[(&str, [u32; 5])] = &[
     ("add_key", [248, 286, X32 + 248, 217, 309]),
     ("io_uring_enter", [426, 426, X32 + 426, 426, 426]),

@@ -1,14 +1,13 @@
-//! System calls that a container may make: Docker's default, as data. It is the release
-//! seccomp/v0.2.3 of moby/profiles, for the architectures that Shoal runs on.
+//! Lists the system calls that Docker's default profile allows, with their numbers on each
+//! architecture.
 //!
-//! Owns: name, rule and numbers of each call on every architecture a container may be of.
-//! Does not know: how a filter is built from it.
-//! Invariant: sorted by name; a call that is not here is refused.
+//! The data is that of release seccomp/v0.2.3 of moby/profiles. The table is sorted by name, and
+//! any call that is not in it is denied.
 
 use super::{Row, Rule};
 use crate::capability as cap;
 
-/// Every call that some container may make.
+/// Every system call that some container may use.
 pub(crate) const SYSCALLS: &[Row] = &[
     row("accept", Rule::Always, [43, NONE, X32 + 43, 202, 285]),
     row("accept4", Rule::Always, [288, 364, X32 + 288, 242, 366]),

@@ -1,4 +1,4 @@
-//! The filter against Docker's profile, system call by system call.
+//! Compares the compiled filter with Docker's profile, for every system call.
 
 use super::*;
 

@@ -1,8 +1,7 @@
-//! What a container shares with the host, and what is kept from it.
+//! Configures how a container is isolated: namespaces, devices, masked and read-only paths, and
+//! security labels.
 //!
-//! Owns: namespaces, devices, hidden and read-only paths, security labels.
-//! Does not know: capabilities, which stand with the program.
-//! Invariant: everything is the container's own unless the service asks for the host's by name.
+//! A container shares nothing with the host unless its service explicitly asks for it.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -17,11 +16,11 @@ use types::{ContainerSpec, DeviceMapping, Privileges};
 use super::{MountPlan, SpecContext, limits};
 use crate::apparmor;
 
-/// Privilege settings that a service has for its containers.
+/// The privileges and security settings of a service's containers.
 pub(crate) struct Confinement {
     pub(crate) privileged: bool,
     pub(crate) no_new_privileges: bool,
-    /// `false`: every system call is allowed.
+    /// If `false`, every system call is allowed.
     pub(crate) filtered: bool,
     /// `None`: the one that every container has.
     apparmor: Option<String>,
@@ -100,7 +99,7 @@ impl Confinement {
         })
     }
 
-    /// Nodes that the container has, and the rules of its group.
+    /// Returns the container's device nodes, and the device rules of its cgroup.
     fn devices(
         &self,
         spec: &ContainerSpec,
@@ -173,7 +172,7 @@ fn rule(
     DeviceRule { allow, kind: Some(kind.into()), major, minor, access: access.into() }
 }
 
-/// `c 10:200 rwm`.
+/// Parses a rule such as `c 10:200 rwm`.
 fn parse_rule(text: &str) -> Option<DeviceRule> {
     let mut words = text.split(' ');
     let (kind, numbers, access) = (words.next()?, words.next()?, words.next()?);
@@ -185,7 +184,7 @@ fn parse_rule(text: &str) -> Option<DeviceRule> {
     Some(rule(true, kind, number(major)?, number(minor)?, access))
 }
 
-/// The device of a mapping, or all below a folder.
+/// Returns the device that a mapping names, or all devices below a directory.
 pub(crate) fn find_devices(mapping: &DeviceMapping) -> Vec<(Device, DeviceRule)> {
     let host = Path::new(&mapping.path_on_host);
     let inside = match mapping.path_in_container.as_str() {
@@ -223,15 +222,16 @@ pub(crate) fn find_devices(mapping: &DeviceMapping) -> Vec<(Device, DeviceRule)>
     found
 }
 
-/// `true` if a path below `/dev` is the same for every program. `stdin` and the like are not: they
-/// lead to the streams of the process that asks, here the daemon's. Nor is the console, which is
-/// the host's.
+/// Returns `true` if a path below `/dev` means the same to every process. `stdin` and similar links
+/// do not, because they lead to the streams of the calling process, here the daemon. The console is
+/// excluded because it is the host's.
 fn is_of_all(path: &Path) -> bool {
     let leads_out = |to: PathBuf| to.is_absolute() && !to.starts_with("/dev");
     !path.ends_with("console") && !fs::read_link(path).is_ok_and(leads_out)
 }
 
-/// How often each processor was slowed down, which tells what the neighbours do.
+/// Returns the paths of the CPUs' throttling counters, which reveal what other containers are
+/// doing.
 fn thermal_counters(cpus: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(cpus).into_iter().flatten().flatten();
     let counters = entries.map(|entry| entry.path().join("thermal_throttle"));
@@ -240,13 +240,13 @@ fn thermal_counters(cpus: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Below `/dev`, and never a container's: it has its own.
+/// The entries of `/dev` that are never passed in, because a container has its own.
 const HOSTS_OWN: [&str; 5] = ["pts", "shm", "fd", "mqueue", ".udev"];
 
 pub(crate) const APPARMOR: &str = "/sys/kernel/security/apparmor";
 const SELINUX: &str = "/sys/fs/selinux/enforce";
 
-/// Paths that a container does not see unless it asks for it.
+/// The paths that are hidden from a container by default.
 pub const MASKED_PATHS: &[&str] = &[
     "/proc/acpi",
     "/proc/asound",
@@ -264,7 +264,7 @@ pub const MASKED_PATHS: &[&str] = &[
 
 const CPUS: &str = "/sys/devices/system/cpu";
 
-/// Paths that a container cannot write unless it asks for it.
+/// The paths that are read-only in a container by default.
 pub const READONLY_PATHS: &[&str] =
     &["/proc/bus", "/proc/fs", "/proc/irq", "/proc/sys", "/proc/sysrq-trigger"];
 

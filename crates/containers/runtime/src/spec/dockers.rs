@@ -1,29 +1,29 @@
-//! What stands in for docker's own files on a node where docker does not run.
+//! Substitutes Shoal's socket and directories when a container mounts Docker's on a node without
+//! Docker.
 //!
-//! Owns: the paths that dashboards and collectors of logs and figures mount, and what they see.
-//! Does not know: how anything is mounted.
-//! Invariant: where docker has such a path, that one is meant.
+//! Dashboards, proxies and log or metrics collectors mount these paths. If such a path does exist
+//! on the host, it is used as it is.
 
 use std::path::{Path, PathBuf};
 
 use super::mounts::Sources;
 
-/// The paths of docker's socket in stack files of dashboards and proxies.
+/// The paths under which stack files mount Docker's socket.
 const SOCKETS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 const ROOT: &str = "/var/lib/docker";
 
-/// One of our folders in the place of docker's.
+/// One of Shoal's paths, mounted in place of Docker's.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct FolderMount {
     pub(super) source: PathBuf,
-    /// Below the mount's target.
+    /// The path below the mount's target.
     pub(super) at: &'static str,
-    /// Whatever the mount says.
+    /// Mount it read-only, whatever the user asked for.
     pub(super) read_only: bool,
 }
 
-/// Returns the mounts that replace `source`, which does not exist: first the one for the path
-/// itself, then those inside it. Empty when nothing stands in for it.
+/// Returns the mounts that replace the missing path `source`: first the one for the path itself,
+/// then those inside it. The result is empty if there is no substitute.
 pub(super) fn stand_in(source: &str, sources: &dyn Sources) -> Vec<FolderMount> {
     let shown = |source, at, read_only| FolderMount { source, at, read_only };
     if SOCKETS.contains(&source) {
@@ -47,7 +47,7 @@ pub(super) fn stand_in(source: &str, sources: &dyn Sources) -> Vec<FolderMount> 
     }
 }
 
-/// In the data directory.
+/// A subdirectory of the data directory.
 pub(crate) const VIEW: &str = "docker";
 
 #[cfg(test)]

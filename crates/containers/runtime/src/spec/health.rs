@@ -1,15 +1,14 @@
-//! How a container's health is found out.
+//! Resolves a container's health check from the service, the image and Docker's defaults, in that
+//! order.
 //!
-//! Owns: docker's defaults, and the words of a test.
-//! Does not know: when it runs; the shim does.
-//! Invariant: what the service leaves open the image decides.
+//! The shim runs the check.
 
 use base::Nanos;
 use shim::launch::HealthPlan;
 use types::Healthcheck;
 
-/// `None`: nobody looks. Tests that are one text are run by the image's `shell`, as docker does
-/// (moby, `daemon/health.go`, `getShell`).
+/// Returns `None` if there is no health check. As in Docker, a command in shell form is run by the
+/// image's `shell` (moby, `daemon/health.go`, `getShell`).
 pub(super) fn plan(
     own: Option<&Healthcheck>,
     image: Option<&Healthcheck>,

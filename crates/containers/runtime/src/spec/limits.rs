@@ -1,8 +1,6 @@
-//! Limits of a container and of its processes.
+//! Converts resource limits and ulimits from Docker's units to the kernel's.
 //!
-//! Owns: docker's units, turned into those of the kernel.
-//! Does not know: where they are written.
-//! Invariant: zero is no limit.
+//! Zero always means no limit.
 
 use std::os::unix::fs::MetadataExt;
 
@@ -14,7 +12,7 @@ use types::Ulimit;
 
 use crate::HostFeatures;
 
-/// Limits of a standalone container, with docker's names and units. Zero is not set.
+/// The limits of a standalone container, with Docker's names and units. Zero means unset.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Limits {
     pub memory: i64,
@@ -31,7 +29,7 @@ pub struct Limits {
     pub cpuset_cpus: String,
     pub cpuset_mems: String,
     pub blkio_weight: u16,
-    /// By the paths of the devices, as the rates.
+    /// By device path, like the rate limits below.
     pub blkio_weight_devices: Vec<(String, u64)>,
     pub read_bps: Vec<(String, u64)>,
     pub write_bps: Vec<(String, u64)>,
@@ -40,7 +38,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Without rules for devices.
+    /// Returns the OCI resources, without device rules.
     pub(crate) fn resources(&self, host: &HostFeatures) -> Result<Resources, RuntimeError> {
         if self.cpu_shares == 1 {
             // The kernel would take it for 2.
@@ -94,7 +92,7 @@ fn by_numbers(devices: &[(String, u64)]) -> Result<Vec<DeviceRate>, RuntimeError
     devices.iter().map(one).collect()
 }
 
-/// Sets nanoseconds of processor time a second, as microseconds a period.
+/// Converts nanoseconds of CPU time per second into microseconds per period.
 fn set_share_of_time(cpu: &mut Cpu, nanos: u64) {
     if nanos > 0 {
         let quota = (nanos / (1_000_000_000 / CPU_PERIOD_US)).max(CPU_QUOTA_MIN_US);
@@ -145,7 +143,7 @@ pub(super) fn rlimits(ulimits: &[Ulimit]) -> Vec<Rlimit> {
 }
 
 const CPU_PERIOD_US: u64 = 100_000;
-/// The kernel refuses less.
+/// The kernel rejects a smaller quota.
 const CPU_QUOTA_MIN_US: u64 = 1_000;
 
 #[cfg(test)]

@@ -1,8 +1,8 @@
-//! From what a user wants and an image says to the OCI configuration of a container.
+//! Builds a container's OCI configuration from the user's settings, the image's configuration and
+//! Docker's defaults.
 //!
-//! Owns: docker's defaults, and which side wins.
-//! Does not know: the image's files; user and working directory are settled in the shim.
-//! Invariant: the system call filter is not in it: it is compiled once for many containers.
+//! The user and the working directory are resolved later by the shim, which can see the image's
+//! files. The seccomp filter is not included, because it is compiled once for many containers.
 
 mod confine;
 mod dockers;
@@ -26,7 +26,7 @@ pub use self::limits::Limits;
 pub(crate) use self::mounts::{MountPlan, Sources, all as all_mounts, inside};
 use crate::capability;
 
-/// Program that the container will run and its settings, with the image's defaults filled in.
+/// The container's main process, with the image's defaults filled in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Program {
     pub(crate) args: Vec<String>,
@@ -34,14 +34,14 @@ pub(crate) struct Program {
     pub(crate) workdir: PathBuf,
     pub(crate) user: String,
     pub(crate) stop_signal: i32,
-    /// Bit set.
+    /// A bit set.
     pub(crate) capabilities: u64,
-    /// Directories for data.
+    /// The paths of the image's `VOLUME` instructions.
     pub(crate) volumes: Vec<PathBuf>,
     pub(crate) health: Option<HealthPlan>,
 }
 
-/// Paths and limits that the configuration needs besides.
+/// The paths and host features that the configuration depends on.
 #[derive(Clone, Debug)]
 pub(crate) struct SpecContext<'a> {
     /// Directory of the container.
@@ -53,7 +53,7 @@ pub(crate) struct SpecContext<'a> {
     pub(crate) unified: bool,
 }
 
-/// The configuration, and what is to be done for its mounts.
+/// The OCI configuration, and the preparation that its mounts need.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ResolvedSpec {
     pub(crate) config: Config,
@@ -62,7 +62,7 @@ pub(crate) struct ResolvedSpec {
     pub(crate) shared: Vec<SharedSource>,
 }
 
-/// Fills in the image's defaults by docker's rules.
+/// Fills in the image's defaults, following Docker's rules.
 pub(crate) fn resolve_program(
     config: &ContainerConfig,
     image: &ImageConfig,
@@ -139,7 +139,8 @@ fn environment(config: &ContainerConfig, defaults: &ExecutionConfig) -> Vec<Stri
     merge_environment(base.into_iter().chain(image).chain(own))
 }
 
-/// Later entries replace earlier ones of the same name; a name alone removes it.
+/// A later entry replaces an earlier one with the same name. A name without a value removes the
+/// variable.
 pub(crate) fn merge_environment(entries: impl Iterator<Item = String>) -> Vec<String> {
     let mut order: Vec<String> = Vec::new();
     let mut values: BTreeMap<String, Option<String>> = BTreeMap::new();
@@ -165,7 +166,7 @@ pub(crate) fn merge_environment(entries: impl Iterator<Item = String>) -> Vec<St
         .collect()
 }
 
-/// The configuration that the shim completes.
+/// Builds the configuration that the shim then completes.
 pub(crate) fn build_spec(
     config: &ContainerConfig,
     program: &Program,
@@ -201,7 +202,7 @@ pub(crate) fn build_spec(
     Ok(ResolvedSpec { config, volumes, images, shared })
 }
 
-/// Number of a signal given by name, with or without `SIG`, or by number.
+/// Parses a signal's number or name, with or without `SIG`.
 #[must_use]
 pub fn parse_signal(text: &str) -> Option<i32> {
     if let Ok(number) = text.parse::<i32>() {

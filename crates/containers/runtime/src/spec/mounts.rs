@@ -1,8 +1,7 @@
-//! What a container sees in its file tree besides its image.
+//! Builds a container's mounts: Docker's defaults, bind mounts, volumes, tmpfs and image mounts.
 //!
-//! Owns: docker's defaults, binds, volumes, memory and other images, in the order of their depth.
-//! Does not know: how anything is mounted; volumes and images are found by [`Sources`].
-//! Invariant: a mount of the service's own wins over one that the image or we would make there.
+//! They are sorted by the depth of their targets. A mount that the service configures overrides a
+//! default or an image's `VOLUME` at the same path.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -16,39 +15,38 @@ use types::{BindOptions, FileReference, Mount, MountKind, TmpfsOptions, VolumeOp
 use super::dockers::stand_in;
 use crate::{hostfiles, kernel};
 
-/// Where volumes and images of this node are.
+/// Finds the volumes and images that mounts refer to.
 pub(crate) trait Sources {
-    /// The folder of a volume, which is made when there is none; `None`: one for this container.
+    /// Returns a volume's name and directory, and creates it if necessary. Without a name, it
+    /// creates an anonymous volume.
     fn volume(
         &self,
         name: Option<&str>,
         options: &VolumeOptions,
     ) -> Result<(String, PathBuf), RuntimeError>;
-    /// The layers of an image.
+    /// Returns the layers of an image.
     fn image(&self, reference: &str) -> Result<Vec<String>, RuntimeError>;
-    /// The socket of this node's API.
+    /// Returns the path of this node's API socket.
     fn api(&self) -> PathBuf;
-    /// The node's data directory.
     fn data(&self) -> PathBuf;
 }
 
-/// Mounts of a container that follow from the service's mount settings, with the volumes and images
-/// that they use.
+/// The mounts that a service configures, with the volumes and images that they use.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct MountPlan {
     mounts: Vec<OciMount>,
     pub(crate) volumes: Vec<VolumeUse>,
     pub(crate) images: Vec<ImageUse>,
     pub(crate) shared: Vec<SharedSource>,
-    /// Volumes by name, and those that go with the container.
+    /// The named volumes. `anonymous` lists those that are removed with the container.
     pub(crate) named: Vec<String>,
     pub(crate) anonymous: Vec<String>,
-    /// Of the container's root; empty: nothing reaches the host.
+    /// The propagation of the container's root. If it is empty, no mount reaches the host.
     pub(super) propagation: String,
 }
 
 impl MountPlan {
-    /// Those of the service, then the folders for data that the image names.
+    /// Plans the service's mounts, and then the image's `VOLUME` paths.
     pub(crate) fn new(
         config: &ContainerConfig,
         dir: &Path,
@@ -194,7 +192,7 @@ fn words(text: &str) -> Vec<String> {
     text.split(',').map(str::to_owned).collect()
 }
 
-/// With all that is mounted below, where the kernel can do that.
+/// The mount is recursively read-only if the kernel supports that.
 fn read_only(bind: Option<&BindOptions>) -> Result<&'static str, RuntimeError> {
     let none = BindOptions::default();
     let options = bind.unwrap_or(&none);
@@ -214,7 +212,7 @@ fn memory(tmpfs: &TmpfsOptions) -> Vec<String> {
     options
 }
 
-/// All mounts of a container.
+/// Returns all mounts of a container.
 pub(crate) fn all(config: &ContainerConfig, dir: &Path, wanted: &MountPlan) -> Vec<OciMount> {
     let spec = &config.spec;
     let mut all: Vec<OciMount> = FILESYSTEMS.iter().map(filesystem).collect();
@@ -267,8 +265,8 @@ pub(crate) fn all(config: &ContainerConfig, dir: &Path, wanted: &MountPlan) -> V
     [kernel, above, files, others].concat()
 }
 
-/// A path of the container without `..`, which leads no further up than its root: as Go's
-/// `filepath.Join`, with which docker makes them.
+/// Resolves `..` in a container's path without going above its root, like Go's `filepath.Join`,
+/// which Docker uses.
 pub(crate) fn inside(path: &Path) -> PathBuf {
     let mut clean = PathBuf::from("/");
     for part in path.components() {
@@ -281,7 +279,7 @@ pub(crate) fn inside(path: &Path) -> PathBuf {
     clean
 }
 
-/// Secrets and configs, in the order in which they are given.
+/// Returns the mounts of secrets and configs, in the order in which they are given.
 fn files(config: &ContainerConfig, dir: &Path) -> Vec<OciMount> {
     let spec = &config.spec;
     let secrets = spec.secrets.iter().map(|file| (SECRETS, file));
@@ -307,7 +305,7 @@ fn filesystem((target, kind, options): &(&str, &str, &str)) -> OciMount {
 const SECRETS: &str = "/run/secrets";
 const SHARED_MEMORY: &str = "/dev/shm";
 
-/// Target, kind and options of what every container has.
+/// The target, type and options of the file systems that every container has.
 const FILESYSTEMS: &[(&str, &str, &str)] = &[
     ("/proc", "proc", "nosuid,noexec,nodev"),
     ("/dev", "tmpfs", "nosuid,strictatime,mode=755,size=65536k"),

@@ -1,8 +1,8 @@
-//! Preparation of one run of a standalone container.
+//! Prepares one run of a standalone container.
 //!
-//! Owns: the instructions for its shim, and the namespaces that it takes from other containers.
-//! Does not know: whether and when the run begins.
-//! Invariant: the record is written last. Until then a new daemon finds the run before, ended.
+//! It writes the shim's instructions, and finds the namespaces that the run shares with other
+//! containers. The record is written last, so until then a restarted daemon still sees the previous
+//! run.
 
 use std::fs;
 use std::io;
@@ -27,7 +27,7 @@ use crate::{Inner, hostfiles};
 
 pub(super) const STEP: &str = "prepare the container";
 
-/// Puts run `run` in the place of `last`. Blocks.
+/// Replaces the run `last` with run number `run`. Blocks.
 pub(super) fn arm(
     inner: &Arc<Inner>,
     last: &Container,
@@ -91,7 +91,7 @@ fn check_turn(last: &Container, run: u64) -> Result<&Standalone, RuntimeError> {
     Ok(own)
 }
 
-/// Removes the traces of the shim before, which would be taken for those of the next.
+/// Removes the previous shim's files, which would be mistaken for those of the next.
 fn clear(last: &Container, run: u64) -> Result<(), RuntimeError> {
     let step = io_failed(STEP, &last.run_dir);
     if last.record.run() > 0 {
@@ -114,7 +114,7 @@ fn remove_if_there(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Links the files, which are only ever written in place: both containers see every change.
+/// Hard-links the files. They are only ever written in place, so both containers see every change.
 fn share_host_files(from: &Path, dir: &Path) -> io::Result<()> {
     images::init::HOST_FILES.iter().try_for_each(|name| {
         remove_if_there(&dir.join(name))?;
@@ -152,7 +152,7 @@ fn complete(
     Ok(())
 }
 
-/// A running container, and a namespace of it that is joined.
+/// A namespace of another running container that this run joins.
 struct Donor {
     namespace: Namespace,
     process: ProcessIdentity,

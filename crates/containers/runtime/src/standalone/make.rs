@@ -1,8 +1,8 @@
-//! Creation of a standalone container.
+//! Creates the directory of a standalone container, with enough configuration to copy files before
+//! its first run.
 //!
-//! Owns: its directory before the first run, with enough of a configuration to copy files.
-//! Does not know: devices, users, namespaces: a run may fail for them, the creation does not.
-//! Invariant: the directory gets its name only when it is complete, and synced if it is durable.
+//! Devices, users and namespaces are not checked here, so they can only make a run fail. The
+//! directory gets its final name once it is complete, and is synced if the container is durable.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -52,7 +52,7 @@ pub(super) fn make(
     Ok(())
 }
 
-/// The documents of a container that is not on disk yet.
+/// The files of a container that has not been written to disk yet.
 struct Draft {
     record: ContainerRecord,
     launch: Launch,
@@ -106,7 +106,8 @@ impl Draft {
         Ok(Self { record, launch, spec })
     }
 
-    /// Makes the init layer and fills volumes: others may use them before this container has run.
+    /// Creates the init layer and fills the volumes, which other containers may use before this one
+    /// runs.
     fn prepare_files(
         &self,
         inner: &Inner,

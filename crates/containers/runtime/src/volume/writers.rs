@@ -1,9 +1,9 @@
-//! The containers that write to a volume.
+//! Freezes the containers that write to a volume, so that a sync or a backup reads a consistent
+//! state.
 //!
-//! Owns: freezing all of them through their shims, and their lease.
-//! Does not know: what is read meanwhile.
-//! Invariant: a freeze counts only if each shim says that it held, and no container with the volume
-//! has begun or ended during it.
+//! The shims do the freezing, and thaw their containers automatically if the daemon stops
+//! responding. A freeze counts only if every shim confirms that it held, and no container that uses
+//! the volume started or exited meanwhile.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -24,7 +24,7 @@ use tokio::sync::OwnedMutexGuard;
 use crate::ContainerRuntime;
 use crate::container::{Container, Phase};
 
-/// The writers of one volume, for one reader. All calls block.
+/// Freezes the containers of one volume, and tracks their writes for one reader. All calls block.
 #[derive(Debug)]
 pub struct VolumeWriters {
     runtime: ContainerRuntime,
@@ -45,17 +45,17 @@ pub struct VolumeWriters {
 /// The writers of several volumes. The first member holds the freeze for all of them.
 struct Together<'a>(Vec<&'a mut VolumeWriters>);
 
-/// A connection to a shim, whose end thaws the container.
+/// A connection to a shim. Closing it thaws the container.
 #[derive(Debug)]
 struct Hold {
     stream: UnixStream,
     decoder: Decoder,
-    /// Keeps out a user's pause, and other readers' freezes.
+    /// Blocks a pause by the user, and freezes by other readers.
     _turn: OwnedMutexGuard<()>,
 }
 
 impl ContainerRuntime {
-    /// Begins to track the writes to a volume. Blocks.
+    /// Starts tracking the writes to a volume. Blocks.
     #[must_use]
     pub fn volume_writers(&self, name: &str) -> VolumeWriters {
         let device = self.volumes().device(name).ok();
@@ -77,14 +77,14 @@ impl ContainerRuntime {
         self.inner.volumes.track_writes(name, &self.inner.options.instance_id)
     }
 
-    /// In the order of their IDs, so that two freezes wait for their turns in the same order.
+    /// Sorted by ID, so that two freezes lock the containers in the same order.
     fn with_any_volume(&self, names: &[String]) -> Vec<Arc<Container>> {
         let mut all = self.inner.all_containers();
         all.retain(|one| one.record.volumes.iter().any(|volume| names.contains(volume)));
         all
     }
 
-    /// Refuses a volume that a container has which no task made.
+    /// Fails if a standalone container uses the volume.
     pub fn check_volume_of_tasks(&self, name: &str) -> io::Result<()> {
         match self.with_volume(name).iter().find(|one| one.record.standalone().is_some()) {
             Some(own) => Err(io::Error::other(format!("container {} has the volume", own.name()))),
@@ -92,7 +92,7 @@ impl ContainerRuntime {
         }
     }
 
-    /// Refuses also a volume with which a task runs, as `ResourceBusy`.
+    /// Also fails, with `ResourceBusy`, if a running task uses the volume.
     pub fn check_volume_idle(&self, name: &str) -> io::Result<()> {
         self.check_volume_of_tasks(name)?;
         match self.with_volume(name).iter().find(|one| one.phase().is_alive()) {
@@ -101,7 +101,7 @@ impl ContainerRuntime {
         }
     }
 
-    /// The ID of the running task that has had the volume longest.
+    /// Returns the ID of the running task that has used the volume longest.
     #[must_use]
     pub fn task_with_volume(&self, name: &str) -> Option<String> {
         let all = self.with_volume(name).into_iter();
@@ -110,7 +110,7 @@ impl ContainerRuntime {
         started.min().map(|(_, id)| id)
     }
 
-    /// In the order of their IDs.
+    /// Returns the containers that use the volume, sorted by ID.
     pub(super) fn with_volume(&self, name: &str) -> Vec<Arc<Container>> {
         let mut all = self.inner.all_containers();
         all.retain(|one| one.record.volumes.iter().any(|volume| volume == name));
@@ -125,13 +125,13 @@ impl VolumeWriters {
         Together(members)
     }
 
-    /// The reason why changed files are read as a whole.
+    /// Returns why writes cannot be tracked, in which case changed files are read completely.
     #[must_use]
     pub fn untracked(&self) -> Option<&io::Error> {
         self.watch.as_ref().err()
     }
 
-    /// Refuses a container whose shim can neither freeze it nor end its lease.
+    /// Fails if a container's shim is too old to freeze it or to enforce its lease.
     pub fn check_shims(&self) -> io::Result<()> {
         let is_old = |one: &&Arc<Container>| {
             matches!(one.phase(), Phase::Running { .. }) && one.features.load(Ordering::Relaxed) < 2
@@ -275,7 +275,7 @@ impl Hold {
         Ok(Self { stream, decoder: Decoder::default(), _turn: turn })
     }
 
-    /// A shim that is gone shows by the answer.
+    /// Errors are ignored, because a dead shim is noticed when its response is read.
     fn send(&mut self, request: &Request) {
         let _ = self.stream.write_all(&request.encode());
     }
@@ -305,8 +305,8 @@ fn hold_end() -> u64 {
     Millis::from_duration(now + HOLD).0
 }
 
-/// A shim thaws by itself this long after the reader's last sign of progress.
+/// A shim thaws its container this long after the reader's last sign of progress.
 const HOLD: Duration = Duration::from_secs(2);
 
-/// Enough for some 15 GB of files that have to be read as a whole.
+/// Enough to read about 15 GB of untracked files.
 const PAUSE_MAX: Duration = Duration::from_secs(10);

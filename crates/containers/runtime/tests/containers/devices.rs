@@ -1,4 +1,4 @@
-//! Devices by name, and room of a fixed size.
+//! Tests CDI devices, and the size limit of the writable layer.
 
 use interfaces::runtime::Runtime;
 use testkit::Test;

@@ -1,4 +1,4 @@
-//! Programs that join a container, and the streams of its own.
+//! Tests exec processes, attaching and health checks.
 
 use interfaces::runtime::{ContainerState, HealthCounts, Runtime, RuntimeError};
 use runtime::{Attach, ExecConfig, Reader, StreamEvent};

@@ -1,4 +1,4 @@
-//! Every field of a container, by its effect inside.
+//! Tests every container setting by its effect inside the container.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

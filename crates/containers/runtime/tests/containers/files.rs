@@ -1,4 +1,4 @@
-//! Files copied out of containers and into them, and what is known of their processes.
+//! Tests copying files in and out of containers, and reading their processes and usage.
 
 use std::io::Read;
 

@@ -1,4 +1,4 @@
-//! Loading, listing and removing images.
+//! Tests loading, listing and removing images.
 
 use std::io::Write;
 

@@ -1,4 +1,4 @@
-//! Create, start, stop, adopt, lose, remove.
+//! Tests a container's lifecycle: creating, starting, stopping, adopting, losing and removing it.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! Output of containers, read while it is written and afterwards.
+//! Tests reading a container's log, both while it is written and afterwards.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read};

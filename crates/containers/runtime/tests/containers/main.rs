@@ -1,7 +1,8 @@
-//! Real containers, made by this very binary: it is the tests, the shim and the probe inside.
+//! Tests the runtime with real containers. This binary is the test runner, the shim, and the probe
+//! that runs inside them.
 //!
-//! Needs root. Runs on cgroup v1, hybrid and v2; arguments select tests by part of their name,
-//! `--list` prints the names.
+//! The tests need root, and work on cgroup v1, hybrid and v2. Arguments select tests by part of
+//! their name, and `--list` prints the names.
 
 #![allow(unsafe_code, clippy::unwrap_used)] // A test: see the lints of the workspace.
 

@@ -1,4 +1,4 @@
-//! What runs inside a container: asks the kernel for one thing and prints the answer.
+//! A probe that runs inside a container, makes one kind of system call and prints the result.
 
 use std::process::ExitCode;
 

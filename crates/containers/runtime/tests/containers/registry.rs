@@ -1,4 +1,4 @@
-//! Pulling from a registry on loopback, also when the line is bad.
+//! Tests pulls and pushes against a real registry on loopback, including broken connections.
 
 use std::future::Future;
 use std::io::{Read, Write};
@@ -248,7 +248,7 @@ async fn images_are_pulled_and_run(registry: Registry) {
     assert_eq!(host.runtime.find_image(&pinned).await.unwrap().unwrap().id, image.id);
 }
 
-/// The last word on each layer, sorted.
+/// Returns the last status of each layer, sorted.
 async fn push(host: &Host, reference: &str) -> Vec<String> {
     let mut last = std::collections::BTreeMap::new();
     for item in
@@ -332,7 +332,7 @@ async fn an_index_chooses_for_this_machine(registry: Registry) {
     assert!(error.to_string().contains("nested too deep"), "{error}");
 }
 
-/// Passes connections on and breaks each after so many bytes of answer.
+/// Forwards connections, and breaks each one after this many bytes of response.
 fn bad_line(to: u16, bytes: usize) -> (u16, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();

@@ -1,7 +1,7 @@
-//! A program for a container that changes files in every way known, until it is killed.
+//! A program for a container that changes files in every known way until it is killed.
 //!
-//! Each file gets plain writes too: so it always has events, and a missed way is not made up for by
-//! reading all of it.
+//! Each file also gets plain writes, so it always has events. Otherwise a missed kind of write
+//! would be hidden by reading the whole file.
 
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom, Write};
@@ -9,7 +9,8 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::ptr::null_mut;
 
-/// Names of the ways, and of their files. The disk goes on with `async` ones during a freeze.
+/// The methods, which also name their files. The disk completes `async` writes even during a
+/// freeze.
 pub(crate) const WAYS: [&str; 19] = [
     "plain",
     "append",

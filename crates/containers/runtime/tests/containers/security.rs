@@ -1,4 +1,5 @@
-//! Probes inside real containers, one for each defect that the libraries are known to have.
+//! Probes the isolation of real containers, with one test for each known defect of container
+//! libraries.
 
 use std::os::unix::fs::MetadataExt;
 
@@ -291,7 +292,7 @@ fn marking_library() -> Option<Vec<u8>> {
     Some(std::fs::read(&library).unwrap())
 }
 
-/// As when an administrator starts the daemon from a shell of his.
+/// Covers a daemon that an administrator has started from their own shell.
 async fn groups_stay_outside() {
     let host = Host::new().await;
     nix::unistd::setgroups(&[0, 4, 27].map(nix::unistd::Gid::from_raw)).unwrap();

@@ -1,4 +1,4 @@
-//! Standalone containers: their runs, streams, limits, shared namespaces and events.
+//! Tests standalone containers: their runs, streams, limits, shared namespaces and events.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -26,7 +26,8 @@ pub(crate) const TESTS: &[crate::Test] = &[
 ];
 
 impl Host {
-    /// Makes a standalone container that runs a script. Not durable: that saves the tests' time.
+    /// Creates a standalone container that runs a script. It is not durable, which makes the tests
+    /// faster.
     pub(crate) async fn make(
         &self,
         id: &str,

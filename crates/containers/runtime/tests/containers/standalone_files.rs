@@ -1,4 +1,4 @@
-//! Files of standalone containers: copies, differences, and images made of them.
+//! Tests `cp`, `diff`, `commit` and `export` on standalone containers.
 
 use std::io::Write;
 

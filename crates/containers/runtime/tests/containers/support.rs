@@ -1,4 +1,4 @@
-//! A daemon's directories, an image, and waiting with a deadline.
+//! Test fixtures: a runtime with its own directories, a test image, and waits with a deadline.
 
 use std::future::Future;
 use std::io::Write;
@@ -20,7 +20,7 @@ use types::ContainerSpec;
 /// Name of the test image.
 pub(crate) const IMAGE: &str = "test/busybox:latest";
 
-/// One daemon's directories; everything of it is removed in the end, also after a panic.
+/// A runtime and its directories. Everything is removed on drop, even after a panic.
 pub(crate) struct Host {
     pub(crate) dir: tempfile::TempDir,
     pub(crate) instance: String,

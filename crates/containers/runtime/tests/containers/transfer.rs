@@ -1,4 +1,4 @@
-//! Images from one runtime to another.
+//! Tests sending images from one image store to another.
 
 use std::fs;
 

@@ -1,4 +1,4 @@
-//! Freezes, leases, and the tracker against programs that write in every way.
+//! Tests freezes, leases and the write tracker against a program that writes in every known way.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;

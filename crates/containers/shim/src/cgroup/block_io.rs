@@ -1,14 +1,12 @@
-//! Limits of block I/O.
+//! Translates block I/O limits into writes to cgroup v1 or v2 files.
 //!
-//! Owns: their files and texts on cgroup v1 and v2.
-//! Does not know: where a group is.
-//! Invariant: one write for each device, as the kernel takes no more at once.
+//! There is one write per device, because the kernel accepts only one device at a time.
 
 use crate::oci::{BlockIo, DeviceRate};
 
 type Writes = Vec<(&'static str, String)>;
 
-/// The writes on v1; `exists` tells the files of the group.
+/// Returns the writes for cgroup v1. `exists` says whether the cgroup has a file.
 pub(super) fn split(limits: &BlockIo, exists: impl Fn(&str) -> bool) -> Writes {
     let files = match exists("blkio.weight") {
         true => ["blkio.weight", "blkio.weight_device"],
@@ -21,7 +19,7 @@ pub(super) fn split(limits: &BlockIo, exists: impl Fn(&str) -> bool) -> Writes {
     all
 }
 
-/// The writes on v2. BFQ has the range of v1, `io.weight` one from 1 to 10000.
+/// Returns the writes for cgroup v2. BFQ uses the range of v1, and `io.weight` one from 1 to 10000.
 pub(super) fn unified(limits: &BlockIo, exists: impl Fn(&str) -> bool) -> Writes {
     let mut all = match exists("io.bfq.weight") {
         true => weights(limits, ["io.bfq.weight"; 2], |weight| weight),
@@ -43,7 +41,7 @@ fn weights(limits: &BlockIo, [all, each]: [&'static str; 2], scale: fn(u64) -> u
     default.into_iter().chain(devices).collect()
 }
 
-/// File on v1, key on v2, and the devices of each kind of rate.
+/// Returns the v1 file, the v2 key and the devices for each kind of rate limit.
 fn rates(limits: &BlockIo) -> [(&'static str, &'static str, &[DeviceRate]); 4] {
     [
         ("blkio.throttle.read_bps_device", "rbps", &limits.read_bps),

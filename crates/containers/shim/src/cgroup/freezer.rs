@@ -1,8 +1,6 @@
-//! Pausing all processes of a group.
+//! Freezes and thaws the processes of a cgroup, on cgroup v1 and v2.
 //!
-//! Owns: the freezer's files on cgroup v1 and v2.
-//! Does not know: why a container is paused.
-//! Invariant: a group that could not be frozen in time is thawed again.
+//! A cgroup that does not freeze in time is thawed again.
 
 use std::fs;
 use std::io;
@@ -12,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::{Cgroups, RETRY, parse_counter};
 
 impl Cgroups {
-    /// Returns once no process of the group runs any more.
+    /// Returns once all processes of the cgroup are frozen.
     pub fn freeze(&self, path: &Path, limit: Duration) -> io::Result<()> {
         let (file, frozen, _) = self.freezer(path);
         let deadline = Instant::now() + limit;
@@ -46,14 +44,14 @@ impl Cgroups {
         fs::write(file, thawed)
     }
 
-    /// `true` if the group is frozen or on its way there.
+    /// Returns `true` if the cgroup is frozen or freezing.
     #[must_use]
     pub fn is_frozen(&self, path: &Path) -> bool {
         let (file, _, thawed) = self.freezer(path);
         fs::read_to_string(file).is_ok_and(|state| state.trim() != thawed)
     }
 
-    /// The switch, and its words for frozen and thawed.
+    /// Returns the control file, and the values that freeze and thaw.
     fn freezer(&self, path: &Path) -> (PathBuf, &'static str, &'static str) {
         let below = path.strip_prefix("/").unwrap_or(path);
         match self.unified {

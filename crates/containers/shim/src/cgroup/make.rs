@@ -1,8 +1,6 @@
-//! Making a container's groups.
+//! Creates a container's cgroup in every hierarchy, sets its limits, and moves processes into it.
 //!
-//! Owns: the group in every hierarchy, its limits, and the way of a process into it.
-//! Does not know: when a group is needed no more.
-//! Invariant: limits and device rules are first written while the group is empty.
+//! Limits and device rules are written before the first process enters the cgroup.
 
 use std::fs::{self, File};
 use std::io;
@@ -14,7 +12,7 @@ use crate::device::Rules;
 use crate::oci::{Cpu, Memory, Resources};
 
 impl Cgroups {
-    /// Makes the group with its limits; one that is there is taken.
+    /// Creates the cgroup with its limits. An existing one is reused.
     pub fn create(&self, path: &Path, resources: &Resources) -> io::Result<()> {
         let rules = Rules::new(&resources.devices)?;
         if self.unified {
@@ -32,7 +30,7 @@ impl Cgroups {
         Ok(())
     }
 
-    /// Changes the limits of a group that is in use. Its device rules stay.
+    /// Changes the limits of a cgroup that is in use, and keeps its device rules.
     pub fn update(&self, path: &Path, resources: &Resources) -> io::Result<()> {
         let below = path.strip_prefix("/").unwrap_or(path);
         if self.unified {
@@ -47,8 +45,8 @@ impl Cgroups {
         hierarchies.iter().try_for_each(|one| limit_split(one, &one.join(below), resources))
     }
 
-    /// Where a process can be started in the group at once: its directory of the v2 hierarchy.
-    /// `None` where there is no such hierarchy.
+    /// Returns the cgroup's v2 directory, in which a process can be created directly, or `None`
+    /// without a v2 hierarchy.
     pub(crate) fn birthplace(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
         let mount = self.unified_mount();
         let dir = mount.join(path.strip_prefix("/").unwrap_or(path));
@@ -58,7 +56,7 @@ impl Cgroups {
         }
     }
 
-    /// The directory of the v2 hierarchy where a process of the group is: `path` or one below it.
+    /// Returns the v2 directory of a process's cgroup, which is `path` or one below it.
     pub(crate) fn place_of(&self, pid: i32, path: &Path) -> io::Result<OwnedFd> {
         let text = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
         let own = parse_unified(&text).map(Path::new).filter(|own| own.starts_with(path));
@@ -66,11 +64,10 @@ impl Cgroups {
         Ok(File::open(self.unified_mount().join(own.strip_prefix("/").unwrap_or(own)))?.into())
     }
 
-    /// Moves this process, which has one thread, into the group, in every hierarchy but that which
-    /// it was started in.
-    ///
-    /// A thread that moves itself is the only move for which the kernel does not wait some ten
-    /// milliseconds for all processors (`cgroup_procs_write_start` in `kernel/cgroup/cgroup.c`).
+    /// Moves this single-threaded process into the cgroup, in every hierarchy except the one that
+    /// it was created in. A thread that moves itself is the only case in which the kernel does not
+    /// wait about ten milliseconds for all CPUs (`cgroup_procs_write_start` in
+    /// `kernel/cgroup/cgroup.c`).
     pub(crate) fn join(&self, path: &Path, started_in_unified: bool) -> io::Result<()> {
         let unified = self.unified_mount();
         for dir in self.dirs(path) {
@@ -85,7 +82,7 @@ impl Cgroups {
         Ok(())
     }
 
-    /// The hierarchies of v1, and on a hybrid machine that of v2.
+    /// Returns the v1 hierarchies, plus the v2 hierarchy on a hybrid host.
     fn hierarchies(&self) -> io::Result<Vec<PathBuf>> {
         let entries = fs::read_dir(&self.root)?.flatten();
         let dirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
@@ -122,7 +119,7 @@ fn limit_unified(dir: &Path, resources: &Resources) -> io::Result<()> {
     write_all(dir, &block_io::unified(limits, |file| dir.join(file).exists()))
 }
 
-/// Writes the limits that belong to the controllers of one hierarchy of v1.
+/// Writes the limits for the controllers of one v1 hierarchy.
 fn limit_split(hierarchy: &Path, dir: &Path, resources: &Resources) -> io::Result<()> {
     let name = hierarchy.file_name().unwrap_or_default().to_string_lossy();
     let has = |controller: &str| name.split(',').any(|own| own == controller);
@@ -134,7 +131,7 @@ fn limit_split(hierarchy: &Path, dir: &Path, resources: &Resources) -> io::Resul
     write_all(dir, &own)
 }
 
-/// Makes the directories down to `path`, and prepares each in its parent.
+/// Creates the directories down to `path`, and calls `prepare` for each with its parent.
 fn make_below(
     root: &Path,
     path: &Path,
@@ -154,7 +151,7 @@ fn make_below(
     Ok(dir)
 }
 
-/// On v1 a new group of `cpuset` has no processors, and takes no process before it has some.
+/// On v1, a new `cpuset` cgroup has no CPUs, and accepts no process until it gets some.
 fn inherit_cpuset(parent: &Path, child: &Path) -> io::Result<()> {
     for name in ["cpuset.cpus", "cpuset.mems"] {
         let own = match fs::read_to_string(child.join(name)) {
@@ -182,7 +179,7 @@ fn write_all(dir: &Path, limits: &[(&str, String)]) -> io::Result<()> {
     })
 }
 
-/// Controller, file and text of each limit on v1.
+/// Returns the controller, file and value of each limit on v1.
 fn split_limits(resources: &Resources) -> Vec<(&'static str, &'static str, String)> {
     let mut all = Vec::new();
     let mut add = |controller, file, value: Option<String>| {
@@ -206,7 +203,7 @@ fn split_limits(resources: &Resources) -> Vec<(&'static str, &'static str, Strin
     all
 }
 
-/// File and text of each limit on v2.
+/// Returns the file and value of each limit on v2.
 fn unified_limits(resources: &Resources) -> Vec<(&'static str, String)> {
     let mut all = Vec::new();
     let mut add = |file, value: Option<String>| all.extend(value.map(|value| (file, value)));
@@ -231,10 +228,10 @@ fn or_max(number: i64) -> String {
     if number > 0 { number.to_string() } else { "max".to_owned() }
 }
 
-/// Shares lie between 2 and 262144, weights between 1 and 10000. A curve through both ends and
-/// through the defaults, 1024 and 100: with a straight line a container would weigh less than the
-/// host's own services. As runc does (`ConvertCPUSharesToCgroupV2Value` of opencontainers/cgroups
-/// since 0.0.5).
+/// Maps shares (2 to 262144) to a weight (1 to 10000), along a curve through both ends and the
+/// defaults, 1024 and 100. With a straight line, a container would weigh less than the host's
+/// services. runc does the same (`ConvertCPUSharesToCgroupV2Value` in opencontainers/cgroups since
+/// 0.0.5).
 fn weight(shares: u64) -> String {
     let doublings = (shares.clamp(2, 262_144) as f64).log2();
     let exponent = (doublings * doublings + 125.0 * doublings) / 612.0 - 7.0 / 34.0;
@@ -249,7 +246,7 @@ fn quota(cpu: &Cpu) -> Option<String> {
     }
 }
 
-/// v2 counts swap alone, the configuration memory and swap together.
+/// The configuration limits memory and swap together, but v2 limits swap separately.
 fn swap_alone(memory: &Memory) -> Option<String> {
     let swap = memory.swap?;
     Some(match swap {
@@ -258,7 +255,7 @@ fn swap_alone(memory: &Memory) -> Option<String> {
     })
 }
 
-/// The kernel's own.
+/// The kernel's default.
 const PERIOD_US: u64 = 100_000;
 
 const CONTROLLERS: [&str; 6] = ["cpu", "cpuset", "io", "memory", "pids", "hugetlb"];

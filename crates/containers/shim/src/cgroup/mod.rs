@@ -1,8 +1,6 @@
-//! The control groups of one container, on cgroup v1, hybrid and v2.
+//! Finds, kills and removes a container's cgroups on cgroup v1, hybrid and v2 hosts.
 //!
-//! Owns: where a container's groups are, its out-of-memory count, killing and removing it.
-//! Does not know: limits; see `make`.
-//! Invariant: only the given path and what lies below it is ever touched.
+//! Only the given path and the cgroups below it are ever touched.
 
 mod block_io;
 mod freezer;
@@ -17,7 +15,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 use nix::unistd::{Pid, getsid};
 
-/// The hierarchies of this machine.
+/// The cgroup hierarchies of this host.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cgroups {
     root: PathBuf,
@@ -25,7 +23,7 @@ pub struct Cgroups {
 }
 
 impl Cgroups {
-    /// Looks at `/sys/fs/cgroup`; an error when no hierarchy is mounted there.
+    /// Inspects `/sys/fs/cgroup`, and fails if no hierarchy is mounted there.
     pub fn detect() -> io::Result<Self> {
         let root = PathBuf::from(ROOT);
         let unified = statfs(&root)?.filesystem_type() == CGROUP2_SUPER_MAGIC;
@@ -35,18 +33,18 @@ impl Cgroups {
         Ok(Self { root, unified })
     }
 
-    /// Pure cgroup v2.
+    /// Returns `true` if the host uses only cgroup v2.
     #[must_use]
     pub fn is_unified(&self) -> bool {
         self.unified
     }
 
-    /// Where the hierarchy of v2 is, if there is one.
+    /// Returns the mount point of the v2 hierarchy, if there is one.
     fn unified_mount(&self) -> PathBuf {
         if self.unified { self.root.clone() } else { self.root.join("unified") }
     }
 
-    /// Directories of the group `path` that exist, one a hierarchy.
+    /// Returns the existing directories of the cgroup `path`, one per hierarchy.
     #[must_use]
     pub fn dirs(&self, path: &Path) -> Vec<PathBuf> {
         let below = path.strip_prefix("/").unwrap_or(path);
@@ -65,8 +63,8 @@ impl Cgroups {
         dirs
     }
 
-    /// How many processes of the group the kernel killed for want of memory; zero when the group
-    /// is gone.
+    /// Returns how many of the cgroup's processes were killed for running out of memory, or zero if
+    /// the cgroup is gone.
     #[must_use]
     pub fn oom_kills(&self, path: &Path) -> u64 {
         let below = path.strip_prefix("/").unwrap_or(path);
@@ -78,7 +76,7 @@ impl Cgroups {
         fs::read_to_string(file).map_or(0, |text| parse_counter(&text, "oom_kill"))
     }
 
-    /// Every process of the group and of groups below it.
+    /// Returns the processes of the cgroup and its descendants.
     #[must_use]
     pub fn processes(&self, path: &Path) -> Vec<i32> {
         let mut pids: Vec<i32> = Vec::new();
@@ -90,8 +88,8 @@ impl Cgroups {
         pids
     }
 
-    /// Signals every process of the group that belongs to a session, and those that these start
-    /// meanwhile. `session` is the number of its first process, also after that has ended.
+    /// Signals every process of the cgroup that belongs to a session, including those started
+    /// meanwhile. `session` is the PID of its leader, even if that has exited.
     pub(crate) fn signal_session(&self, path: &Path, session: i32, signal: Signal) {
         let session = Pid::from_raw(session);
         let mut told: Vec<i32> = Vec::new();
@@ -110,8 +108,8 @@ impl Cgroups {
         }
     }
 
-    /// Kills every process of the group; new ones are looked for until there are none or `limit`
-    /// has passed. A group that is not there has none.
+    /// Kills every process of the cgroup, and repeats until none is left or `limit` has passed. A
+    /// missing cgroup counts as empty.
     pub fn kill(&self, path: &Path, limit: Duration) -> io::Result<()> {
         let deadline = Instant::now() + limit;
         loop {
@@ -142,7 +140,8 @@ impl Cgroups {
         }
     }
 
-    /// Removes the group in every hierarchy. The kernel may need a moment after the last process.
+    /// Removes the cgroup in every hierarchy. The kernel may need a moment after the last process
+    /// has exited.
     pub fn remove(&self, path: &Path, limit: Duration) -> io::Result<()> {
         let deadline = Instant::now() + limit;
         loop {
@@ -160,8 +159,8 @@ impl Cgroups {
         }
     }
 
-    /// Removes the group in every hierarchy if it holds neither a process nor another group; one
-    /// that is in use stays, and is not an error. `true` when nothing of it is left.
+    /// Removes the cgroup in every hierarchy where it has neither processes nor children. Returns
+    /// `true` if it is completely gone.
     pub fn remove_unused(&self, path: &Path) -> bool {
         let mut gone = true;
         for dir in self.dirs(path) {
@@ -173,8 +172,8 @@ impl Cgroups {
         gone
     }
 
-    /// Moves the calling process into `path` of the v2 hierarchy, where there is one (pure or
-    /// hybrid), so that whoever stops the daemon's own group does not stop this process.
+    /// Moves the calling process into `path` in the v2 hierarchy, if there is one, so that stopping
+    /// the daemon's cgroup does not stop this process.
     pub fn join_unified(&self, path: &Path) -> io::Result<()> {
         let mount = self.unified_mount();
         if !mount.join("cgroup.procs").exists() {
@@ -217,12 +216,12 @@ fn children(dir: &Path, depth: u32) -> Vec<PathBuf> {
         .collect()
 }
 
-/// The group of the v2 hierarchy in `/proc/PID/cgroup`.
+/// Finds the v2 cgroup in the contents of `/proc/PID/cgroup`.
 fn parse_unified(text: &str) -> Option<&str> {
     text.lines().find_map(|line| line.strip_prefix("0::"))
 }
 
-/// The number behind `name` on a line of its own.
+/// Returns the number after `name` on its own line.
 fn parse_counter(text: &str, name: &str) -> u64 {
     text.lines()
         .filter_map(|line| line.split_once(' '))
@@ -233,14 +232,14 @@ fn parse_counter(text: &str, name: &str) -> u64 {
 
 const ROOT: &str = "/sys/fs/cgroup";
 
-/// Pause between two looks at a group that is about to be empty.
+/// How often a cgroup that is about to become empty is checked.
 const RETRY: Duration = Duration::from_millis(2);
 
-/// A program that starts others faster than they are signalled is not followed for ever.
+/// Bounds the work for a process that forks faster than its children are signalled.
 const SESSION_LOOKS_MAX: u32 = 8;
 
-/// Groups nested deeper than this are not ours to walk: a container that may write its groups
-/// could otherwise make the walk long.
+/// Deeper cgroups are not visited. A container that can write to its cgroups could otherwise make
+/// the walk arbitrarily long.
 const DEPTH_MAX: u32 = 8;
 
 #[cfg(test)]

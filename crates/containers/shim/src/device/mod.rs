@@ -1,9 +1,7 @@
-//! Which devices a container may make and open.
+//! Controls which devices a container may create and open, on cgroup v1 and v2.
 //!
-//! Owns: the meaning of a list of rules, the same on cgroup v1 and v2.
-//! Does not know: how a group is made.
-//! Invariant: a list means here what it means to the kernel's device groups of cgroup v1, where
-//! rules follow each other: a rule for all devices forgets those before it.
+//! Rules have the meaning that the v1 device controller gives them: they apply in order, and a rule
+//! for all devices resets the earlier ones.
 
 mod program;
 
@@ -12,7 +10,7 @@ use std::path::Path;
 
 use crate::oci::DeviceRule;
 
-/// Device rules that remain of a list: a default and its exceptions.
+/// The result of applying a list of rules: a default, and the exceptions to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rules {
     /// `true` if a device that no exception names is allowed.
@@ -20,23 +18,23 @@ pub(crate) struct Rules {
     exceptions: Vec<Exception>,
 }
 
-/// Devices for which the opposite holds.
+/// Devices for which the opposite of the default applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Exception {
     block: bool,
-    /// `None`: all.
+    /// `None` matches any number.
     major: Option<u32>,
     minor: Option<u32>,
     access: u8,
 }
 
-/// Of a device's node: to make, to read and to write, as the kernel numbers them.
+/// The access bits, as the kernel numbers them.
 const MAKE: u8 = 1;
 const READ: u8 = 2;
 const WRITE: u8 = 4;
 
 impl Rules {
-    /// The rules given, and those that every container has on top.
+    /// Applies the given rules, followed by those that every container gets.
     pub(crate) fn new(given: &[DeviceRule]) -> io::Result<Self> {
         let mut rules = Self { allow: false, exceptions: Vec::new() };
         for rule in given {
@@ -88,7 +86,7 @@ impl Rules {
         self.exceptions.retain(|exception| exception.access != 0);
     }
 
-    /// The lines of cgroup v1: file and text, in order.
+    /// Returns the writes for cgroup v1 in order, each as a file and a value.
     fn lines(&self) -> Vec<(&'static str, String)> {
         let (all, others) = match self.allow {
             true => ("devices.allow", "devices.deny"),
@@ -106,7 +104,7 @@ impl Rules {
         std::iter::once((all, "a".to_owned())).chain(self.exceptions.iter().map(line)).collect()
     }
 
-    /// Makes them hold for the group in this directory of cgroup v1.
+    /// Enforces the rules for a v1 cgroup.
     pub(crate) fn write(&self, dir: &Path) -> io::Result<()> {
         self.lines().iter().try_for_each(|(file, line)| {
             let path = dir.join(file);
@@ -115,7 +113,7 @@ impl Rules {
         })
     }
 
-    /// Makes them hold for the group in this directory of cgroup v2, until it is removed.
+    /// Enforces the rules for a v2 cgroup, until it is removed.
     pub(crate) fn attach(&self, dir: &Path) -> io::Result<()> {
         program::attach(dir, &program::compile(self))
     }
@@ -130,8 +128,8 @@ fn access(letters: &str) -> io::Result<u8> {
     })
 }
 
-/// Making any node, because a node alone gives no access; null, zero, full, random, urandom; tty,
-/// ptmx; pseudo terminals.
+/// Creating any node is allowed, because a node alone gives no access. So is using null, zero,
+/// full, random, urandom, tty, ptmx and pseudo terminals.
 const ALWAYS: [(bool, Option<u32>, Option<u32>, u8); 10] = [
     (false, None, None, MAKE),
     (true, None, None, MAKE),

@@ -1,8 +1,6 @@
-//! The device rules as a program of cgroup v2.
+//! Compiles device rules into an eBPF program, and attaches it to a v2 cgroup.
 //!
-//! Owns: the instructions, and their way into the kernel.
-//! Does not know: what a rule means; see the module above.
-//! Invariant: every path through a program ends in an answer.
+//! Every path through the program ends in a verdict.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
@@ -10,7 +8,7 @@ use std::path::Path;
 
 use super::{Exception, Rules};
 
-/// Attaches a program to the group's directory. It stays until the group is removed.
+/// Attaches a program to a cgroup's directory. It stays until the cgroup is removed.
 pub(super) fn attach(cgroup_dir: &Path, program: &[Insn]) -> io::Result<()> {
     let dir = std::fs::File::open(cgroup_dir)?;
     let program = load(program)?;
@@ -23,7 +21,7 @@ pub(super) fn attach(cgroup_dir: &Path, program: &[Insn]) -> io::Result<()> {
     bpf(BPF_PROG_ATTACH, &mut attr).map(|_| ())
 }
 
-/// One instruction, as the kernel lays it out.
+/// One instruction, in the kernel's layout.
 #[repr(C)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Insn {
@@ -98,7 +96,7 @@ pub(super) fn compile(rules: &Rules) -> Vec<Insn> {
     program
 }
 
-/// Answers the opposite of `otherwise` where the exception fits, and goes on where it does not.
+/// Returns the opposite of `otherwise` if the exception matches, and falls through if it does not.
 fn except(exception: &Exception, otherwise: bool) -> Vec<Insn> {
     let kind = if exception.block { TYPE_BLOCK } else { TYPE_CHAR };
     let mut tests = vec![(JUMP_NOT_EQUAL, R2, kind)];

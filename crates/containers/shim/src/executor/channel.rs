@@ -1,9 +1,7 @@
-//! Words between the maker of a process and the process on its way to its program.
+//! Synchronizes the shim with the child process that is about to execute the container's command.
 //!
-//! Owns: a pair of connected sockets, of which the child's closes when the program is executed.
-//! Does not know: what the steps are.
-//! Invariant: a socket that closes without a word means that the program runs, or that the child is
-//! dead.
+//! The child's end of the socket pair closes on exec. If it closes without a message, either the
+//! command is running or the child has died.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd};
@@ -19,9 +17,9 @@ use super::Failure;
 
 pub(super) struct Channel(OwnedFd);
 
-/// Message from a child process to the process that made it.
+/// A message from the child to its parent.
 pub(super) enum News {
-    /// Everything is mounted; it waits for [`Channel::let_go`].
+    /// Everything is mounted, and the child waits for [`Channel::let_go`].
     Built,
     Executed,
     Terminal(OwnedFd),
@@ -35,12 +33,12 @@ impl Channel {
         Ok((Self(a), Self(b)))
     }
 
-    /// The child is in its groups.
+    /// Lets the child continue, once it is in its cgroups.
     pub(super) fn let_go(&self) -> io::Result<()> {
         self.send(&[GO], &[])
     }
 
-    /// Waits for [`Self::let_go`]; an error when whoever made this process is gone.
+    /// Waits for [`Self::let_go`], and fails if the parent has died.
     pub(super) fn wait_for_go(&self) -> io::Result<()> {
         match self.receive()? {
             (bytes, _) if bytes == [GO] => Ok(()),
@@ -48,7 +46,7 @@ impl Channel {
         }
     }
 
-    /// Checks that the process that made this one is still alive.
+    /// Checks that the parent is still alive.
     pub(super) fn check_peer(&self) -> io::Result<()> {
         let mut fds = [PollFd::new(self.0.as_fd(), PollFlags::empty())];
         poll(&mut fds, PollTimeout::ZERO)?;
@@ -60,7 +58,7 @@ impl Channel {
         self.0.as_raw_fd()
     }
 
-    /// Of a process that stays and executes nothing; it must not use the channel again.
+    /// For a process that never calls exec. It must not use the channel afterwards.
     pub(super) fn close(&self) {
         // SAFETY: the process ends without dropping this object, so nobody closes it twice.
         unsafe { libc::close(self.0.as_raw_fd()) };
@@ -74,7 +72,7 @@ impl Channel {
         self.send(&[TERMINAL], &[master.as_raw_fd()])
     }
 
-    /// Nobody is left to tell when it cannot be said.
+    /// Errors are ignored, because nobody is left to report them to.
     pub(super) fn fail(&self, failure: &Failure) {
         let mut bytes = vec![FAILED, u8::from(failure.no_space)];
         bytes.extend(failure.code.to_le_bytes());
@@ -83,7 +81,7 @@ impl Channel {
         let _ = self.send(&bytes, &[]);
     }
 
-    /// The next word of the child, which may take `more` than usual.
+    /// Waits for the child's next message, for `more` longer than usual.
     pub(super) fn hear(&self, more: Duration) -> io::Result<News> {
         let mut ready = [PollFd::new(self.0.as_fd(), PollFlags::POLLIN)];
         let limit = PollTimeout::try_from(EXECUTED_LIMIT + more).unwrap_or(PollTimeout::MAX);
@@ -126,7 +124,7 @@ impl Channel {
         Ok(())
     }
 
-    /// Nothing when the other end is closed.
+    /// Returns nothing if the other end is closed.
     fn receive(&self) -> io::Result<(Vec<u8>, Option<OwnedFd>)> {
         let mut bytes = vec![0; MESSAGE_BYTES_MAX + 6];
         let mut space = nix::cmsg_space!([RawFd; 1]);
@@ -153,7 +151,7 @@ const BUILT: u8 = 4;
 
 const MESSAGE_BYTES_MAX: usize = 16 * 1024;
 
-/// From the start signal to the executed program: the steps between take milliseconds.
+/// From the go signal until exec. The steps in between take milliseconds.
 const EXECUTED_LIMIT: Duration = Duration::from_secs(30);
 
 #[cfg(test)]

@@ -1,9 +1,7 @@
-//! The nodes and links of a container's `/dev`.
+//! Creates the device nodes and symlinks in a container's `/dev`.
 //!
-//! Owns: those that every container has, and those of its configuration.
-//! Does not know: which of them may be opened; the group's rules say.
-//! Invariant: nothing that is there already is replaced, but `/dev/ptmx`, which leads to the
-//! container's own terminals.
+//! Existing entries are kept, except for `/dev/ptmx`, which must lead to the container's own
+//! terminals. The cgroup's rules decide which devices can be opened.
 
 use std::io;
 use std::path::Path;

@@ -1,9 +1,7 @@
-//! The control groups as a container sees them.
+//! Mounts `/sys/fs/cgroup` inside a container, on cgroup v1, hybrid and v2.
 //!
-//! Owns: the mounts below `/sys/fs/cgroup` on cgroup v1, hybrid and v2.
-//! Does not know: limits.
-//! Invariant: a container that may not write its groups cannot do so on either version: who may
-//! raises his own limits.
+//! A read-only mount is enforced on both versions, because a container that can write to its
+//! cgroups can raise its own limits.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -77,7 +75,7 @@ pub(super) fn mount_all(
     Ok(())
 }
 
-/// Mount points of the hierarchies of v1.
+/// Returns the mount points of the v1 hierarchies.
 fn hierarchies(table: &str) -> Vec<PathBuf> {
     let hierarchy = |line: &str| {
         let (mount, filesystem) = line.split_once(" - ")?;
@@ -88,7 +86,7 @@ fn hierarchies(table: &str) -> Vec<PathBuf> {
     table.lines().filter_map(hierarchy).collect()
 }
 
-/// The group of this process in a hierarchy, of `/proc/self/cgroup`.
+/// Finds this process's cgroup for a hierarchy in the contents of `/proc/self/cgroup`.
 fn own_group<'a>(table: &'a str, hierarchy: &str) -> &'a str {
     let fits = |names: &str| names.strip_prefix("name=").unwrap_or(names) == hierarchy;
     let mut lines = table.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));

@@ -1,8 +1,6 @@
-//! Programs of the host that prepare a container for a device, or clear up after it.
+//! Runs OCI hooks: host programs that set up a device for a container, or clean up after it.
 //!
-//! Owns: their order, what they are told, and how long they may take.
-//! Does not know: who asked for them, or what they do.
-//! Invariant: a container whose hook failed does not run.
+//! Each hook has a timeout. If one fails before the start, the container does not run.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
@@ -15,7 +13,7 @@ use nix::sys::memfd::{MFdFlags, memfd_create};
 use super::{Failure, NOT_STARTED, os_text};
 use crate::oci::{Config, Hook};
 
-/// When hooks run, in order.
+/// The stages at which hooks run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Moment {
     /// In the host's namespaces, when those of the container are there with its mounts.
@@ -43,7 +41,7 @@ impl Moment {
         }
     }
 
-    /// The container's state as the runtime specification calls it.
+    /// Returns the container's status as the runtime specification names it.
     const fn status(self) -> &'static str {
         match self {
             Self::CreateRuntime | Self::CreateContainer => "creating",
@@ -58,7 +56,7 @@ impl Moment {
     }
 }
 
-/// How long all that run before the program may take together.
+/// Returns the total time that the hooks before the start may take.
 pub(super) fn limit_before_start(config: &Config) -> Duration {
     [Moment::CreateRuntime, Moment::CreateContainer, Moment::StartContainer]
         .into_iter()
@@ -67,8 +65,8 @@ pub(super) fn limit_before_start(config: &Config) -> Duration {
         .sum()
 }
 
-/// Runs those of one moment, one after the other. `pid` is the container's first process as they
-/// see it; zero when there is none.
+/// Runs the hooks of one stage in order. `pid` is the container's init process as they see it, or
+/// zero if there is none.
 pub(crate) fn run(moment: Moment, config: &Config, pid: i32) -> Result<(), Failure> {
     let hooks = moment.hooks(config);
     if hooks.is_empty() {
@@ -78,8 +76,7 @@ pub(crate) fn run(moment: Moment, config: &Config, pid: i32) -> Result<(), Failu
     hooks.into_iter().try_for_each(|hook| run_one(hook, &state))
 }
 
-/// Returns the container's state, which the runtime specification lets a hook read from its
-/// standard input.
+/// Returns the container's state, which a hook reads from its stdin.
 fn state(moment: Moment, config: &Config, pid: i32) -> Vec<u8> {
     // The container's directory is named for it.
     let bundle = config.root.path.parent().unwrap_or_else(|| "/".as_ref());
@@ -126,7 +123,7 @@ fn run_one(hook: &Hook, state: &[u8]) -> Result<(), Failure> {
     }
 }
 
-/// `None` when it took too long, and was killed.
+/// Returns `None` if the hook timed out and was killed.
 fn wait(child: &mut Child, limit: Duration) -> io::Result<Option<ExitStatus>> {
     let (begun, mut pause) = (Instant::now(), Duration::from_micros(500));
     loop {
@@ -151,10 +148,10 @@ fn memory_file() -> io::Result<File> {
     Ok(memfd_create(c"hook", MFdFlags::MFD_CLOEXEC)?.into())
 }
 
-/// Of a hook that says none. The specification knows no bound; a cache of libraries on a slow disk
-/// takes seconds.
+/// For hooks without a timeout, which the specification leaves unbounded. Rebuilding a library
+/// cache on a slow disk takes seconds.
 const LIMIT_DEFAULT: Duration = Duration::from_secs(120);
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// Of what a failed hook said.
+/// How much of a failed hook's output is reported.
 const SAID_BYTES_MAX: u64 = 1_024;

@@ -1,9 +1,7 @@
-//! The way of a new process to its program.
+//! Runs in the new child process, from the clone until the exec.
 //!
-//! Owns: what happens between the copy and the execution, in order.
-//! Does not know: how each step is done.
-//! Invariant: from the change of root on nothing asks the C library for users, hosts, character
-//! sets or translations: it would load the image's own libraries.
+//! After the root has changed, nothing may ask the C library for users, hosts, character sets or
+//! translations, because that would load libraries from the image.
 
 use std::fs::File;
 use std::io;
@@ -19,7 +17,7 @@ use super::{Failure, Job, privileges, program, reaper, root, sysctl, terminal};
 use crate::oci::{Config, NamespaceKind};
 use crate::sys;
 
-/// Ends this process, by executing the program or with a word of why not.
+/// Never returns: it either executes the command, or reports why it could not and exits.
 pub(super) fn run(job: &Job, channel: Channel, join_groups: impl FnOnce() -> io::Result<()>) -> ! {
     let confined = let_go_of_all(job, &channel)
         .and_then(|()| join_groups().map_err(Failure::at("join the group")));
@@ -33,8 +31,8 @@ pub(super) fn run(job: &Job, channel: Channel, join_groups: impl FnOnce() -> io:
     unsafe { libc::_exit(failure.code) }
 }
 
-/// A process that joins a container can be seen there from its birth on, and is still a copy of the
-/// shim. So it keeps nothing of the host's that is open, and cannot be looked into: see `spawn`.
+/// An exec process is visible in the container from the start, while it is still a copy of the
+/// shim. It must therefore hold no descriptor of the host, and `spawn` makes it non-dumpable.
 fn let_go_of_all(job: &Job, channel: &Channel) -> Result<(), Failure> {
     let given = match &job.streams {
         Some(streams) => {
@@ -99,12 +97,12 @@ fn steps(job: &Job, channel: &Channel) -> Result<program::Program, Failure> {
     Ok(program)
 }
 
-/// Of this process, as it sees itself.
+/// Returns this process's PID in its own namespace.
 fn own_number() -> i32 {
     nix::unistd::getpid().as_raw()
 }
 
-/// Those that were there before, and that of the groups.
+/// Joins the existing namespaces, and creates the cgroup namespace.
 fn join_namespaces(config: &Config) -> Result<(), Failure> {
     for (kind, flag) in [
         (NamespaceKind::Network, CloneFlags::CLONE_NEWNET),

@@ -1,15 +1,19 @@
-//! Starts the program of a container, in namespaces of its own or in those of one that runs.
+//! Shoal's OCI runtime: starts a container's process in new namespaces, or an exec process in those
+//! of a running container.
 //!
-//! Owns: the order of the steps from an OCI configuration to the executed program.
-//! Does not know: images, logs, records; what happens to the process afterwards.
-//! Invariant: the program runs only in its group, behind its filter and with its capabilities; on
-//! any failure nothing of it is left running. The calling process has one thread: the child is a
-//! copy of it that runs ordinary code, and would find a lock taken that nobody releases.
+//! The command runs only inside its cgroup, with its seccomp filter and its capabilities. After any
+//! failure, nothing is left running. The caller must be single-threaded, because the child runs
+//! ordinary code after a raw clone, and could otherwise find a lock that nobody will release.
 //!
-//! In order: the child is made, in the group where the kernel can; it moves into all other
-//! groups; joins the namespaces that it was told; mounts, each target by a descriptor that cannot
-//! lead out of the root; makes `/dev`, hides and protects paths, sets kernel parameters, all while
-//! `/proc` is still the host's own; changes the root; gives up what it may not have; executes.
+//! The child is created directly in its cgroup if the kernel supports that. It then takes these
+//! steps:
+//!
+//! - It moves into its other cgroups, and joins any existing namespaces.
+//! - It mounts everything, opening each target through a descriptor that cannot lead out of the
+//!   root.
+//! - It fills `/dev`, masks and protects paths, and sets sysctls, while `/proc` is still the
+//!   host's.
+//! - It changes its root, drops its privileges, and executes the command.
 
 mod channel;
 mod devices;
@@ -42,36 +46,35 @@ use crate::cgroup::Cgroups;
 use crate::oci::{Config, NamespaceKind};
 use crate::sys;
 
-/// A program to start.
+/// A process to start.
 #[derive(Debug)]
 pub struct Job {
-    /// With numbers for its user, and a home.
+    /// The configuration, with numeric user IDs and `HOME` filled in.
     pub config: Config,
-    /// Compiled system call filter; empty: none.
+    /// The compiled seccomp filter. If it is empty, none is loaded.
     pub filter: Vec<libc::sock_filter>,
-    /// The first process of the container that the program joins, as a pidfd. Only `process` and
-    /// the group of the configuration count then.
+    /// For an exec process, a pidfd of the container's init process.
     pub join: Option<OwnedFd>,
-    /// Standard input, output and error; `None`: a terminal.
+    /// Its stdin, stdout and stderr, or `None` for a terminal.
     pub streams: Option<[OwnedFd; 3]>,
-    /// When this process ends, so does the program.
+    /// The process is killed when the calling process exits.
     pub dies_with_parent: bool,
-    /// The first process is one of ours, with the program as its child.
+    /// Run Shoal's own init as the first process, with the command as its child.
     pub init: bool,
 }
 
-/// A program that has been executed.
+/// A process that has executed its command.
 #[derive(Debug)]
 pub struct StartedProgram {
     pub pid: i32,
-    /// Our end of its terminal.
+    /// The master side of its terminal.
     pub terminal: Option<OwnedFd>,
 }
 
-/// Why a program was not executed.
+/// Why a command was not executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// Docker's 126 or 127; 128 when it is not about the program.
+    /// Docker's 126 or 127, or 128 if the command itself was not the problem.
     pub code: i32,
     pub no_space: bool,
     pub message: String,
@@ -92,10 +95,10 @@ impl Failure {
     }
 }
 
-/// Docker's code for a container that could not be started.
+/// Docker's exit code for a container that could not be started.
 pub const NOT_STARTED: i32 = 128;
 
-/// Returns once the program has been executed, or nothing of it is left. The group must be there.
+/// Returns once the command has been executed, or the child is gone. The cgroup must exist.
 pub fn spawn(job: &Job, cgroups: &Cgroups) -> Result<StartedProgram, Failure> {
     let group = &job.config.linux.cgroups_path;
     let (ours, theirs) = Channel::pair().map_err(Failure::at("make a channel"))?;
@@ -137,8 +140,8 @@ pub fn spawn(job: &Job, cgroups: &Cgroups) -> Result<StartedProgram, Failure> {
     }
 }
 
-/// Namespaces made together with the process. That of its groups comes later, as its root is the
-/// group that the process is in.
+/// Returns the namespaces to create with the process. The cgroup namespace comes later, because its
+/// root is the cgroup that the process is in at that time.
 fn new_namespaces(job: &Job) -> CloneFlags {
     if job.join.is_some() {
         return CloneFlags::empty();
@@ -156,7 +159,7 @@ fn new_namespaces(job: &Job) -> CloneFlags {
     .fold(CloneFlags::empty(), |all, (_, flag)| all | flag)
 }
 
-/// A namespace of processes is joined by whoever makes the process.
+/// Joining a PID namespace only affects children, so the parent has to do it.
 fn join_pids(job: &Job) -> Result<(), Failure> {
     let step = "join the container's processes";
     if let Some(process) = &job.join {
@@ -171,11 +174,10 @@ fn join_pids(job: &Job) -> Result<(), Failure> {
     joined.map_err(Failure::at(step))
 }
 
-/// Copies this process into the container's group.
-///
-/// On cgroup v2 a group that passes controllers on to groups below it takes no processes
-/// (`Documentation/admin-guide/cgroup-v2.rst`, "No Internal Process Constraint"). A container that
-/// has made some for itself, as systemd does, is joined where its first process is; as with runc.
+/// Clones this process into the container's cgroup. On v2, a cgroup that delegates controllers to
+/// its children cannot hold processes (`Documentation/admin-guide/cgroup-v2.rst`, "No Internal
+/// Process Constraint"). If the container has created children, as systemd does, an exec process
+/// joins the cgroup of its init process, as in runc.
 fn make_in_group(job: &Job, cgroups: &Cgroups) -> Result<(i32, bool), Failure> {
     let group = &job.config.linux.cgroups_path;
     let find = || Failure::at("find the group");
@@ -190,7 +192,8 @@ fn make_in_group(job: &Job, cgroups: &Cgroups) -> Result<(i32, bool), Failure> {
     made.map_err(Failure::at("clone"))
 }
 
-/// Copies this process: zero in the copy, its number here, and whether it was made in the group.
+/// Clones this process. Returns the child's PID, or zero in the child, and whether it was created
+/// in the cgroup.
 fn make_process(namespaces: CloneFlags, birthplace: Option<&OwnedFd>) -> io::Result<(i32, bool)> {
     const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
     let flags = namespaces.bits() as u64;
@@ -220,7 +223,7 @@ fn make_process(namespaces: CloneFlags, birthplace: Option<&OwnedFd>) -> io::Res
     if pid < 0 { Err(io::Error::last_os_error()) } else { Ok((pid as i32, false)) }
 }
 
-/// The system's words without Rust's `(os error N)`, as docker prints them.
+/// Returns the system's message without Rust's `(os error N)`, as Docker prints it.
 #[must_use]
 pub fn os_text(error: &io::Error) -> String {
     let text = error.to_string();

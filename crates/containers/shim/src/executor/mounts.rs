@@ -1,8 +1,7 @@
-//! One mount of a container.
+//! Performs one mount of a container, with the steps that the kernel requires for its type.
 //!
-//! Owns: the place for it, and the steps that the kernel wants for each kind.
-//! Does not know: which mounts there are.
-//! Invariant: the target is a descriptor below the root, and made where the image has none.
+//! The target is always opened as a descriptor below the root, and is created if the image lacks
+//! it.
 
 use std::fs::Metadata;
 use std::io;
@@ -32,7 +31,7 @@ pub(crate) fn make(root: &Root, wanted: &Mount, config: &Config) -> io::Result<(
     propagate(root, wanted, &options)
 }
 
-/// Nothing may take the place of what is below `/proc` but a few files that tell of the machine.
+/// Rejects mounts below `/proc`, except for a few files that describe the machine.
 fn check_proc(wanted: &Mount) -> io::Result<()> {
     let Ok(below) = wanted.destination.strip_prefix("/proc") else { return Ok(()) };
     let fits = match below.to_str() {
@@ -46,7 +45,7 @@ fn check_proc(wanted: &Mount) -> io::Result<()> {
     }
 }
 
-/// A copy of what the host has at the source.
+/// Bind-mounts a path of the host.
 fn bind(root: &Root, wanted: &Mount, options: &MountOptions) -> io::Result<()> {
     let source = std::fs::metadata(&wanted.source)
         .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", wanted.source)))?;
@@ -70,7 +69,7 @@ fn bind(root: &Root, wanted: &Mount, options: &MountOptions) -> io::Result<()> {
     Ok(())
 }
 
-/// Where a copy of `source` can be mounted.
+/// Creates a mount point of the same type as `source`.
 fn place(root: &Root, destination: &Path, source: &Metadata) -> io::Result<OwnedFd> {
     if source.is_dir() {
         return root.open_or_make_dir(destination);
@@ -118,7 +117,7 @@ fn propagate(root: &Root, wanted: &Mount, options: &MountOptions) -> io::Result<
     Ok(())
 }
 
-/// Below `/proc`, as runc allows them: file systems of LXC show a container's own numbers there.
+/// The files below `/proc` that runc allows mounts on. LXCFS shows a container's own figures there.
 const PROC_FILES: [&str; 10] = [
     "cpuinfo",
     "diskstats",

@@ -1,9 +1,8 @@
-//! What a program may do.
+//! Drops a process's privileges: sets its resource limits, capabilities, user, seccomp filter and
+//! security label.
 //!
-//! Owns: limits, capabilities, identity, the system call filter, the security label.
-//! Does not know: namespaces, mounts and groups; they are set up by then.
-//! Invariant: nothing after the last step runs with more than the program may have. A filter needs
-//! CAP_SYS_ADMIN to be loaded, unless new privileges are given up for good: then it comes last.
+//! Loading a filter needs CAP_SYS_ADMIN unless `no_new_privs` is set. With `no_new_privs`, the
+//! filter is therefore loaded last, and otherwise before the capabilities are dropped.
 
 use std::io;
 use std::path::Path;
@@ -15,7 +14,8 @@ use super::Failure;
 use crate::oci::{Process, Rlimit};
 use crate::sys::{check, prctl};
 
-/// Takes effect with the program. Through the host's `/proc`, before a container's mount is there.
+/// The label takes effect at exec. It is set through the host's `/proc`, before the container's is
+/// mounted.
 pub(super) fn set_label(process: &Process) -> io::Result<()> {
     if !process.apparmor_profile.is_empty() {
         let text = format!("exec {}", process.apparmor_profile);
@@ -29,7 +29,7 @@ pub(super) fn set_label(process: &Process) -> io::Result<()> {
     Ok(())
 }
 
-/// All but a filter that can only be loaded by whoever gave up new privileges.
+/// Applies everything except a filter that has to wait for `no_new_privs`.
 pub(super) fn restrict(process: &Process, filter: &[libc::sock_filter]) -> Result<(), Failure> {
     reset_signals().map_err(Failure::at("reset signals"))?;
     join_new_session_keyring();
@@ -69,7 +69,7 @@ pub(super) fn restrict_last(
     }
 }
 
-/// The directory has to lie below the root: one that a leaked descriptor leads to does not.
+/// The directory must be below the root, which one reached through a leaked descriptor is not.
 fn enter(path: &Path) -> io::Result<()> {
     chdir(path)?;
     std::env::current_dir().and_then(|dir| match dir.is_absolute() {
@@ -78,7 +78,7 @@ fn enter(path: &Path) -> io::Result<()> {
     })
 }
 
-/// An empty list of groups is set too: those of whoever started the daemon stay outside.
+/// Also sets an empty list of groups, so that the daemon's groups are not inherited.
 fn become_user(process: &Process) -> io::Result<()> {
     let user = &process.user;
     let groups: Vec<Gid> = user.additional_gids.iter().copied().map(Gid::from_raw).collect();
@@ -96,8 +96,8 @@ fn bits(names: &[String]) -> Result<u64, Failure> {
     })
 }
 
-/// Ignored signals and the mask survive exec, so they are set back to what a program expects.
-/// The raw call, because the C library keeps two signals to itself.
+/// Ignored signals and the signal mask survive exec, so they are reset. This uses the raw system
+/// call, because the C library reserves two signals for itself.
 fn reset_signals() -> io::Result<()> {
     // The kernel's structure: handler, flags, restorer, mask; all zero is the default action.
     let default = [0u64; 4];
@@ -117,7 +117,7 @@ fn reset_signals() -> io::Result<()> {
     nix::sys::signal::SigSet::empty().thread_set_mask().map_err(io::Error::from)
 }
 
-/// Keys of the daemon's session must not be reachable. Kernels without keyrings have none.
+/// Keeps the keys of the daemon's session out of reach. A kernel without keyrings has none.
 fn join_new_session_keyring() {
     const KEYCTL_JOIN_SESSION_KEYRING: libc::c_int = 1;
     // SAFETY: a null name asks for a new anonymous keyring; no memory is read.
@@ -193,8 +193,8 @@ fn load_filter(filter: &[libc::sock_filter]) -> io::Result<()> {
     check(result as libc::c_int)
 }
 
-/// When the program is executed the kernel computes them anew: what the bounding set leaves for
-/// user 0, the ambient ones for others.
+/// The kernel recomputes these at exec, from the bounding set for root and from the ambient set for
+/// other users.
 struct Sets {
     effective: u64,
     permitted: u64,

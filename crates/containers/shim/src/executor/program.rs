@@ -1,8 +1,6 @@
-//! The program itself: where it is, and its execution.
+//! Finds the container's command in its `PATH`, and executes it.
 //!
-//! Owns: the search for it, with docker's messages when it is not there.
-//! Does not know: how the process came here.
-//! Invariant: runs as the container's user, inside the container's root.
+//! This runs as the container's user, inside its root. The error messages are Docker's.
 
 use std::ffi::CString;
 use std::io;
@@ -11,7 +9,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use super::{Failure, os_text};
 use crate::oci::Process;
 
-/// Ready to be executed.
+/// A command that is ready to be executed.
 pub(super) struct Program {
     path: CString,
     args: Vec<CString>,
@@ -35,7 +33,7 @@ impl Program {
         Ok(Self { path, args, env })
     }
 
-    /// Returns only when it failed.
+    /// Returns only if exec fails.
     pub(super) fn execute(&self) -> Failure {
         let pointers = |strings: &[CString]| -> Vec<*const libc::c_char> {
             strings.iter().map(|s| s.as_ptr()).chain([std::ptr::null()]).collect()
@@ -50,7 +48,7 @@ impl Program {
     }
 }
 
-/// Programs do not agree on which of two entries of a name counts.
+/// Keeps the last entry for each name, because programs disagree on which one counts.
 fn last_of_each(env: &[String]) -> Vec<String> {
     let name = |entry: &str| entry.split('=').next().unwrap_or_default().to_owned();
     let is_last = |(at, entry): &(usize, &String)| {
@@ -59,7 +57,7 @@ fn last_of_each(env: &[String]) -> Vec<String> {
     env.iter().enumerate().filter(is_last).map(|(_, entry)| entry.clone()).collect()
 }
 
-/// Where the program is, or docker's words for why it cannot be run.
+/// Returns the program's path, or Docker's message for why it cannot be run.
 fn find_program(name: &str, path: &str) -> Result<String, Failure> {
     if name.is_empty() {
         return Err(Failure::new(127, "exec: \"\": executable file not found in $PATH"));

@@ -1,9 +1,7 @@
-//! The first process of a container with `--init`.
+//! The init process of a container that runs with `--init`.
 //!
-//! Owns: reaping what others leave behind, and passing signals on to the program.
-//! Does not know: the program.
-//! Invariant: ends with the program, and with its exit code. A signal reaches the program once. It
-//! is a copy of the shim: nobody inside the container may look into its memory.
+//! It reaps orphaned processes, forwards each signal to the command once, and exits with the
+//! command's exit code. It is a copy of the shim, so nothing in the container may read its memory.
 
 use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal};
@@ -15,7 +13,7 @@ use super::program::Program;
 use super::{Failure, NOT_STARTED};
 use crate::sys;
 
-/// Returns only in the child, when the program could not be executed there.
+/// Returns only in the child, if the command could not be executed.
 pub(super) fn run(program: &Program, channel: &Channel) -> Failure {
     let all = SigSet::all();
     if let Err(error) = all.thread_block() {
@@ -40,9 +38,9 @@ pub(super) fn run(program: &Program, channel: &Channel) -> Failure {
     }
 }
 
-/// Gives the program a group of processes of its own, in front of the terminal if there is one.
-/// What is typed there reaches that group and not us, who would pass it on a second time. tini does
-/// so, too (`isolate_child`).
+/// Puts the command in its own process group, in the foreground if there is a terminal. Signals
+/// from the terminal then reach only that group, and are not forwarded a second time. tini does the
+/// same (`isolate_child`).
 fn isolate() {
     let _ = setpgid(Pid::from_raw(0), Pid::from_raw(0));
     // No terminal is no fault. Were signals not blocked, the kernel would stop

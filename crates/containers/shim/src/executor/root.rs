@@ -1,9 +1,7 @@
-//! The container's root: built up, protected, then made the root of the process.
+//! Assembles a container's root file system, protects it, and makes it the process's root.
 //!
-//! Owns: the order of its steps, hidden and read-only paths, the change of root.
-//! Does not know: how a single mount is made.
-//! Invariant: all paths are opened below the root by descriptor, while `/proc` is still the host's:
-//! a link in the image leads nowhere else, and a mount of the container redirects nothing.
+//! All paths are opened by descriptor below the root, while `/proc` is still the host's. Neither a
+//! symlink in the image nor one of the container's mounts can therefore redirect a step.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -22,12 +20,12 @@ use crate::oci::Config;
 
 const NONE: Option<&str> = None;
 
-/// Path of an open file, for calls that take paths only.
+/// Returns a path to an open file, for system calls that take only paths.
 pub(crate) fn path_of(fd: &OwnedFd) -> String {
     format!("/proc/self/fd/{}", fd.as_raw_fd())
 }
 
-/// Mounts everything, and makes devices.
+/// Mounts everything and creates the devices.
 pub(super) fn build(config: &Config) -> Result<Root, Failure> {
     let rootfs = &config.root.path;
     take_propagation(config)?;
@@ -52,8 +50,8 @@ pub(super) fn build(config: &Config) -> Result<Root, Failure> {
     Ok(root)
 }
 
-/// Sets the mount propagation. Mounts made here do not reach the host, unless the configuration
-/// wants them to; and the kernel changes no root whose mounts are shared.
+/// Mounts made here do not reach the host unless the configuration asks for that. The kernel also
+/// refuses to pivot a root whose mounts are shared.
 fn take_propagation(config: &Config) -> Result<(), Failure> {
     let wanted = &config.linux.rootfs_propagation;
     let flags = match wanted.as_str() {
@@ -75,7 +73,7 @@ fn take_propagation(config: &Config) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Read-only paths, hidden ones, and a read-only root.
+/// Applies read-only paths, masked paths and a read-only root.
 pub(super) fn protect(root: &Root, config: &Config) -> Result<(), Failure> {
     // Delayed, as there was something to be made in it.
     let dev = config.mounts.iter().find(|one| one.destination == Path::new("/dev"));
@@ -109,7 +107,7 @@ fn make_read_only(root: &Root, path: &Path) -> io::Result<()> {
     remount_read_only(root, path)
 }
 
-/// Keeps the other flags of the mount at `path`, which is a new one: hence opened anew.
+/// Keeps the mount's other flags. `path` is opened again, because it is a new mount.
 fn remount_read_only(root: &Root, path: &Path) -> io::Result<()> {
     let target = match path == Path::new("/") {
         // The descriptor of the root is that of its mount.
@@ -121,7 +119,7 @@ fn remount_read_only(root: &Root, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The flags that a mount has now, in the words of mount(2).
+/// Returns a mount's current flags in the form that mount(2) takes.
 pub(super) fn flags_of(target: &OwnedFd) -> io::Result<MsFlags> {
     let found = fstatvfs(target)?.flags();
     let pairs = [
@@ -137,7 +135,7 @@ pub(super) fn flags_of(target: &OwnedFd) -> io::Result<MsFlags> {
     Ok(has.fold(MsFlags::empty(), |all, (_, flag)| all | *flag))
 }
 
-/// A file reads as empty, a directory has nothing in it.
+/// Makes a file or a directory appear empty.
 fn hide(root: &Root, path: &Path) -> io::Result<()> {
     let target = root.open_at(path, OFlag::O_PATH)?;
     let at = path_of(&target);
@@ -155,7 +153,7 @@ fn hide(root: &Root, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The container's root becomes that of the process; the host's is gone for it.
+/// Makes the container's root the root of this process, and detaches the host's.
 pub(super) fn change(config: &Config) -> Result<(), Failure> {
     let changed = || -> nix::Result<()> {
         chdir(&config.root.path)?;

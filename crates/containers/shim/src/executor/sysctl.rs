@@ -1,8 +1,7 @@
-//! Kernel parameters of a container.
+//! Validates and sets a container's sysctls.
 //!
-//! Owns: the check that a parameter belongs to a namespace of the container, and its change.
-//! Does not know: what a parameter does.
-//! Invariant: nothing is written that would hold for the host, or for another container.
+//! A parameter is accepted only if it belongs to one of the container's own namespaces, so it can
+//! never affect the host or another container.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,14 +9,14 @@ use std::path::PathBuf;
 use super::Failure;
 use crate::oci::{Config, NamespaceKind};
 
-/// Called in the namespaces of the host, to tell the container's from them.
+/// Must run in the host's namespaces, to tell them from the container's.
 pub(super) fn check_all(config: &Config) -> Result<(), Failure> {
     config.linux.sysctl.keys().try_for_each(|name| {
         check(&path(name), config).map_err(Failure::at(format_args!("set kernel parameter {name}")))
     })
 }
 
-/// Called in those of the container.
+/// Must run in the container's namespaces.
 pub(super) fn set_all(config: &Config) -> Result<(), Failure> {
     config.linux.sysctl.iter().try_for_each(|(name, value)| {
         std::fs::write(PathBuf::from("/proc/sys").join(path(name)), value)
@@ -25,7 +24,7 @@ pub(super) fn set_all(config: &Config) -> Result<(), Failure> {
     })
 }
 
-/// With dots, unless slashes come first: then a dot is part of a name.
+/// Dots separate the components, unless a slash comes first, in which case a dot is part of a name.
 fn path(name: &str) -> String {
     let by_dots = name.find(['.', '/']).is_none_or(|at| name.as_bytes()[at] == b'.');
     let swap = |c: char| match c {
@@ -60,7 +59,7 @@ fn check(path: &str, config: &Config) -> io::Result<()> {
     refuse("it is not one of a container: it would hold for the whole host")
 }
 
-/// A path may lead to the host's own namespace.
+/// The path of a namespace to join may lead to the host's own.
 fn is_hosts_network(config: &Config) -> io::Result<bool> {
     use std::os::unix::fs::MetadataExt;
     let path = config.linux.namespace(NamespaceKind::Network).and_then(|n| n.path.as_ref());

@@ -1,8 +1,7 @@
-//! A terminal for a program.
+//! Allocates a pseudo terminal for a process, and sends its master side to the shim.
 //!
-//! Owns: a pair of ends, of which the program has one as its streams and the shim the other.
-//! Does not know: who types.
-//! Invariant: the terminal is one of the container's own, whatever the image has put in its place.
+//! The terminal always comes from the container's own devpts, whatever the image has put at that
+//! path.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
@@ -20,7 +19,8 @@ use super::root::path_of;
 use crate::oci::Process;
 use crate::sys::{check, duplicate_onto};
 
-/// Makes it this session's terminal and hands out the other end; `console`: as `/dev/console` too.
+/// Makes a new terminal the session's controlling terminal, and sends its master side. With
+/// `console`, it also becomes `/dev/console`.
 pub(super) fn take(
     root: &Root,
     process: &Process,
@@ -68,7 +68,7 @@ fn open(root: &Root) -> io::Result<(OwnedFd, OwnedFd)> {
     Ok((master, unsafe { OwnedFd::from_raw_fd(own) }))
 }
 
-/// Tells the program how large its window is.
+/// Sets the terminal's window size.
 pub(crate) fn resize(terminal: &OwnedFd, rows: u16, columns: u16) -> io::Result<()> {
     let size = libc::winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 };
     // SAFETY: the kernel reads one structure, which is live.

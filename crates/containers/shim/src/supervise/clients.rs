@@ -1,9 +1,8 @@
-//! Whoever is connected to a shim: daemons, and readers of the program's streams.
+//! Buffers the connections of a shim's clients: daemons, and readers that are attached to its
+//! streams.
 //!
-//! Owns: what is still to be sent to each, and the bound of it.
-//! Does not know: what requests mean.
-//! Invariant: a connection that is attached to the streams is told nothing else but the end, so
-//! that a reader that does not keep up delays no daemon.
+//! Each connection has a bounded send queue. An attached connection gets only output and the exit
+//! report, so a slow reader never delays a daemon's connection.
 
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -19,7 +18,7 @@ pub(super) struct Client {
     decoder: Decoder,
     out: Vec<u8>,
     attached: Option<Attach>,
-    /// Of the output, since it was told so.
+    /// The bytes of output that were dropped and not reported yet.
     missed: u64,
     pub(super) hold: Option<Hold>,
 }
@@ -38,7 +37,7 @@ impl Client {
         self.attached.is_some()
     }
 
-    /// The program has to wait for it.
+    /// Returns `true` if the process has to wait for this client.
     pub(super) fn holds_up(&self) -> bool {
         self.attached.is_some_and(|attach| attach.lossless) && self.out.len() >= LOSSLESS_BYTES_MAX
     }
@@ -47,7 +46,7 @@ impl Client {
         !self.out.is_empty()
     }
 
-    /// `takes_input`: else what it types waits in the socket.
+    /// Unless `takes_input` is set, the client's input stays in the socket.
     pub(super) fn events(&self, takes_input: bool) -> PollFlags {
         let mut events = PollFlags::empty();
         let types = self.attached.is_some_and(|attach| attach.stdin);
@@ -60,7 +59,7 @@ impl Client {
         self.out.extend(report.encode());
     }
 
-    /// Sends output of the program to this client, if its connection wants it.
+    /// Sends output to this client if it is attached to that stream.
     pub(super) fn pass_on(&mut self, stderr: bool, bytes: &[u8]) {
         let Some(attach) = self.attached else { return };
         if !(if stderr { attach.stderr } else { attach.stdout }) {
@@ -79,8 +78,8 @@ impl Client {
         }
     }
 
-    /// Its requests, and whether more may come: not when it is gone or talks nonsense. At most so
-    /// many bytes that a program's input has room for them.
+    /// Returns the client's requests, and `false` if it has disconnected or sent an invalid frame.
+    /// It reads no more than the process's input buffer can take.
     pub(super) fn read(&mut self) -> (Vec<Request>, bool) {
         let mut buffer = [0; 8192];
         let mut requests = Vec::new();
@@ -103,8 +102,8 @@ impl Client {
         (requests, true)
     }
 
-    /// `false` when it has not read for a long time. One that is gone may have left requests, which
-    /// are still to be read.
+    /// Returns `false` if the client has stopped reading. A disconnected client may still have
+    /// requests to read.
     pub(super) fn flush(&mut self) -> bool {
         let mut written = 0;
         while written < self.out.len() {
@@ -126,14 +125,14 @@ impl AsFd for Client {
     }
 }
 
-/// A daemon that lets this much pile up is not reading.
+/// A daemon that lets this much pile up has stopped reading.
 const CLIENT_BYTES_MAX: usize = 256 * 1024;
 
-/// Output that waits for a reader for whom the program waits, and for one that may miss some.
+/// How much output is queued for a lossless reader before the process is blocked.
 const LOSSLESS_BYTES_MAX: usize = 256 * 1024;
 const LOSSY_BYTES_MAX: usize = 1024 * 1024;
 
-/// Reads of one connection in a turn.
+/// How often one connection is read per iteration of the loop.
 const READS_MAX: usize = 8;
 
 #[cfg(test)]

@@ -1,9 +1,7 @@
-//! Checks of a container's health.
+//! Runs a container's health checks, and counts consecutive failures.
 //!
-//! Owns: when the next one begins, the one that runs, and the count of failures.
-//! Does not know: what becomes of an unhealthy container.
-//! Invariant: one check at a time; one that takes too long is killed with all that it started, and
-//! has failed even if the kernel cannot end it.
+//! Only one check runs at a time. A check that times out is killed with all of its children, and
+//! counts as failed even if the kernel cannot kill it.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read};
@@ -38,14 +36,14 @@ pub(super) struct Checks {
 struct Check {
     pid: i32,
     began: Began,
-    /// When it has taken too long, and then when even its kill has.
+    /// When it times out, and after that, when waiting for its death does.
     deadline: Instant,
     timed_out: bool,
     output: Option<File>,
     text: Vec<u8>,
 }
 
-/// When a check began: what a failure counts for depends on that, however long it took.
+/// When a check started. That decides whether its failure counts, however long it took.
 #[derive(Clone, Copy)]
 struct Began {
     at_ms: u64,
@@ -80,8 +78,8 @@ impl Checks {
         checks
     }
 
-    /// Until the next check. Before the first success some come early: a service is then known to
-    /// work as soon as it does, whatever its interval.
+    /// Returns the delay until the next check. Before the first success, some checks come early, so
+    /// a service is seen to be healthy promptly whatever its interval.
     fn pause(&self) -> Duration {
         let interval = Duration::from_millis(self.plan.interval_ms);
         if self.ever_succeeded {
@@ -94,7 +92,7 @@ impl Checks {
         }
     }
 
-    /// When something is to be done next.
+    /// Returns when the checker next has something to do.
     pub(super) fn deadline(&self) -> Instant {
         self.running.as_ref().map_or(self.next, |check| check.deadline)
     }
@@ -103,7 +101,8 @@ impl Checks {
         self.running.as_ref().and_then(|check| check.output.as_ref()).map(AsFd::as_fd)
     }
 
-    /// Begins what is due, and ends what takes too long. A check that cannot begin has failed.
+    /// Starts a check that is due, and kills one that has timed out. A check that cannot start
+    /// counts as failed.
     pub(super) fn turn(&mut self, cgroups: &Cgroups) -> Option<HealthReport> {
         let now = Instant::now();
         if now >= self.deadline() && cgroups.is_frozen(&self.job.config.linux.cgroups_path) {
@@ -157,7 +156,7 @@ impl Checks {
         Ok(Check { pid, began, deadline, timed_out: false, output, text: Vec::new() })
     }
 
-    /// A child of the shim has ended: the check's own, perhaps.
+    /// Handles the exit of one of the shim's children, which may be the running check.
     pub(super) fn reaped(&mut self, pid: i32, code: i32) -> Option<HealthReport> {
         let mut check = self.running.take_if(|check| check.pid == pid)?;
         check.read();
@@ -221,13 +220,13 @@ impl Check {
     }
 }
 
-/// For a killed check to be gone.
+/// How long a killed check may take to exit.
 const KILL_LIMIT: Duration = Duration::from_secs(2);
 
-/// Docker's.
+/// Docker's limit.
 const OUTPUT_BYTES_MAX: usize = 4_096;
 
-/// 0.25, 0.5, 1, 2, 4 seconds, and so on up to the interval.
+/// Early checks come after 0.25, 0.5, 1, 2 and 4 seconds, and so on up to the interval.
 const FIRST_PAUSE_MS: u64 = 250;
 const EARLY_MAX: u32 = 16;
 

@@ -1,8 +1,7 @@
-//! A container held still for a moment, while its volume is read.
+//! Freezes a container briefly while its volume is being read.
 //!
-//! Owns: the freeze, and its end. Does not know: what is read.
-//! Invariant: it ends at its time or with its connection, whatever becomes of the daemon. A pause
-//! that a user has asked for stays.
+//! The freeze ends at its deadline or when its connection closes, whatever happens to the daemon. A
+//! container that the user has paused stays paused.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -10,18 +9,18 @@ use std::time::{Duration, Instant};
 use super::lease::{instant_of, now};
 use crate::cgroup::Cgroups;
 
-/// Thaws when it is dropped.
+/// Thaws the container when it is dropped.
 pub(super) struct Hold {
     cgroups: Cgroups,
     group: PathBuf,
     /// Milliseconds of `CLOCK_BOOTTIME`.
     pub(super) until: u64,
-    /// The container stays frozen when the hold ends.
+    /// The container stays frozen when this freeze ends.
     pub(super) was_paused: bool,
 }
 
 impl Hold {
-    /// `None` if some process has not stopped by `give_up`.
+    /// Returns `None` if some process has not frozen by `give_up`.
     pub(super) fn begin(
         cgroups: &Cgroups,
         group: &Path,
@@ -35,7 +34,7 @@ impl Hold {
         cgroups.freeze(group, limit).is_ok().then_some(hold)
     }
 
-    /// `true` if no process has run since it began.
+    /// Returns `true` if no process has run since the freeze started.
     pub(super) fn is_intact(&self) -> bool {
         self.cgroups.is_frozen(&self.group)
     }
@@ -57,5 +56,5 @@ impl Drop for Hold {
     }
 }
 
-/// A process stops only when its wait for the disk has ended.
+/// A process cannot freeze while it waits for the disk.
 const FREEZE_LIMIT: Duration = Duration::from_secs(1);

@@ -1,9 +1,8 @@
-//! The time that a container may run without a word of the managers.
+//! Stops a container whose node has been out of contact with the managers for too long.
 //!
-//! Owns: its end, and what follows from it: the signal to stop, then the kill.
-//! Does not know: who prolongs it.
-//! Invariant: it ends whether or not there is a daemon: that is what others count on who start the
-//! same task elsewhere. It counts on while the host sleeps.
+//! When the lease expires, the container gets its stop signal, and is killed after the grace
+//! period. This happens even without a daemon, and counts time that the host spends suspended,
+//! because the managers rely on it when they start the task elsewhere.
 
 use std::time::{Duration, Instant};
 
@@ -19,7 +18,7 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// As long as the daemon has said when it started this shim.
+    /// Starts with the deadline that the daemon passed to this shim.
     pub(super) fn new(plan: launch::Lease) -> Self {
         Self { plan, until: given(crate::LEASE_VARIABLE).unwrap_or_default(), is_told: false }
     }
@@ -28,7 +27,7 @@ impl Lease {
         now() >= self.until
     }
 
-    /// One that has been told to stop does stop.
+    /// Has no effect once the stop signal has been sent.
     pub(super) fn prolong(&mut self, until_ms: u64) {
         if !self.is_told {
             self.until = until_ms;
@@ -39,7 +38,7 @@ impl Lease {
         instant_of(self.until)
     }
 
-    /// The signal that is due now.
+    /// Returns the signal that has to be sent now, if any.
     pub(super) fn due(&mut self) -> Option<i32> {
         if !self.is_over() {
             return None;
@@ -54,12 +53,13 @@ impl Lease {
     }
 }
 
-/// A time that the daemon has put into the environment.
+/// Reads a time that the daemon has put into the environment.
 pub(super) fn given(variable: &str) -> Option<u64> {
     std::env::var(variable).ok()?.parse().ok()
 }
 
-/// The instant at which to look again: waits do not count the time that the host sleeps.
+/// Returns when to check the deadline again. A timeout does not count the time that the host is
+/// suspended.
 pub(super) fn instant_of(until: u64) -> Instant {
     Instant::now() + Duration::from_millis(until.saturating_sub(now()).min(1_000))
 }

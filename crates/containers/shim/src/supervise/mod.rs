@@ -1,10 +1,8 @@
-//! The life of a shim.
+//! The shim's event loop, which logs output, serves daemons, reaps children and records the exit.
 //!
-//! Owns: the one loop that moves output into files, answers daemons, reaps children, and records
-//! how the container ended.
-//! Does not know: how a container is made; see `container`.
-//! Invariant: the exit record is on disk before anybody is told of the end, and the shim ends only
-//! after that; a daemon that finds neither shim nor record knows that the shim was killed.
+//! The exit record is on disk before anyone is told about the exit, and the shim exits only after
+//! that. A daemon that finds neither the shim nor the record therefore knows that the shim was
+//! killed.
 
 mod clients;
 mod health;
@@ -45,7 +43,7 @@ use crate::proto::{FEATURES, HealthReport, Report};
 use crate::sys::prctl;
 use crate::{InheritedFiles, READERS_VARIABLE, SHIMS_GROUP, volumes};
 
-/// Runs the container in `dir` to its end; the result is the shim's own exit code.
+/// Runs the container in `dir` until it exits, and returns the shim's own exit code.
 pub(crate) fn run(dir: PathBuf, inherited: InheritedFiles) -> i32 {
     let shim = match Shim::prepare(dir, inherited) {
         Ok(shim) => shim,
@@ -66,22 +64,22 @@ struct Shim {
     clients: Vec<Client>,
     /// Last report to all clients; a new connection gets it after the greeting.
     latest: Option<Report>,
-    /// The last checks of the container's health, oldest first.
+    /// The latest health check results, oldest first.
     checked: VecDeque<Report>,
     given: Option<IncomingDataFiles>,
     lease: Option<Lease>,
-    /// End of the lease of its volumes, in milliseconds of `CLOCK_BOOTTIME`.
+    /// When the lease of its volumes expires, in milliseconds of `CLOCK_BOOTTIME`.
     kill_at: Option<u64>,
     write_limit: WriteLimit,
     /// Readers that are still to attach before the output is read, and until when they may.
     awaited: u32,
     awaited_until: Instant,
-    /// Time at which it leaves the daemon's group, until it has.
+    /// When the shim leaves the daemon's cgroup, if it has not done so yet.
     move_at: Option<Instant>,
     _inherited_lock: OwnedFd,
 }
 
-/// The first process of the container, as it was when its program had been executed.
+/// The container's first process, as it was right after exec.
 struct InitProcess {
     pid: u32,
     at_ms: u64,
@@ -149,7 +147,7 @@ impl Shim {
         Ok(shim)
     }
 
-    /// Waits for the files that only this container may see.
+    /// Waits for the container's secrets and configs.
     fn receive_files(&mut self) -> io::Result<()> {
         let wanted = self.launch.more.files;
         if wanted == 0 {
@@ -203,7 +201,7 @@ impl Shim {
             .map_err(|error| StartFailure::step("open the log file", &error))
     }
 
-    /// Nothing runs: says so, leaves a record, cleans up.
+    /// Reports a failed start, writes the exit record and cleans up.
     fn fail(mut self, failure: &StartFailure) -> i32 {
         self.record_exit(&ExitRecord {
             format: FORMAT,
@@ -274,7 +272,7 @@ impl Shim {
         code
     }
 
-    /// Somebody reads all that the program writes, and does not keep up just now, or is to come.
+    /// Returns `true` if a lossless reader is lagging behind, or has yet to attach.
     fn is_held_up(&self) -> bool {
         self.awaits_reader() || self.clients.iter().any(Client::holds_up)
     }
@@ -316,7 +314,7 @@ impl Shim {
         }
     }
 
-    /// On a full disk the run directory, usually memory, takes the record.
+    /// If the disk is full, the record goes to the run directory, which is usually in memory.
     fn record_exit(&self, record: &ExitRecord) {
         let write = if self.launch.more.volatile {
             safefs::write_volatile_record
@@ -332,7 +330,7 @@ impl Shim {
         }
     }
 
-    /// Waits for one thing to happen and handles all that has.
+    /// Waits for at least one event, and handles all that are ready.
     fn turn(&mut self, streams: &mut Streams, checks: Option<&mut Checks>, timeout: PollTimeout) {
         let held_up = self.is_held_up();
         let mut fds = vec![
@@ -399,7 +397,7 @@ impl Shim {
         }
     }
 
-    /// Reaps every child that has ended; the code of the program, if it has.
+    /// Reaps all exited children, and returns the main process's exit code if it is among them.
     fn reap(&mut self, program: i32, mut checks: Option<&mut Checks>) -> Option<i32> {
         let mut code = None;
         loop {
@@ -462,7 +460,7 @@ impl Shim {
         self.latest = Some(report);
     }
 
-    /// Hands out what is still to be told, removes what is left, and ends.
+    /// Flushes the last reports, and removes what is left of the container.
     fn end(mut self) -> i32 {
         let begun = Instant::now();
         self.accept();
@@ -495,7 +493,7 @@ impl Shim {
     }
 }
 
-/// Binds through the directory's descriptor: a socket's path has room for 107 bytes only.
+/// Binds through the directory's descriptor, because a socket's path is limited to 107 bytes.
 fn listen(run_dir: &Path) -> io::Result<UnixListener> {
     use std::os::fd::AsRawFd;
     let dir = std::fs::File::open(run_dir)?;
@@ -506,7 +504,7 @@ fn listen(run_dir: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// A shim ends with its container; a stop of the daemon's service must not take it along.
+/// A shim exits with its container. Stopping the daemon's service must not stop it.
 fn ignore_stop_requests() {
     for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGTERM, libc::SIGPIPE] {
         // SAFETY: sets an action that runs no code of ours.
@@ -519,34 +517,35 @@ fn now_ns() -> u64 {
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// The kernel should end almost anything before the process that keeps the exit status.
+/// The kernel should kill almost anything before the process that records the exit status.
 const OOM_SCORE: &str = "-999";
 
-/// From the start to the shim's move into its own group. The kernel takes some ten milliseconds
-/// for that and makes no group meanwhile, so it is not done for a program that ends at once.
+/// How long after the start the shim moves into its own cgroup. The move takes the kernel about ten
+/// milliseconds, during which no cgroup can be created, so it is skipped for short-lived
+/// containers.
 const MOVE_DELAY: Duration = Duration::from_millis(100);
 
-/// How long output is waited for after the container's first process has ended.
+/// How long to wait for more output after the main process has exited.
 const DRAIN_LIMIT: Duration = Duration::from_millis(100);
 const DRAIN_POLL_MS: u8 = 20;
 
-/// Connected daemons: one, two while one takes over, and the attached clients.
+/// Enough for one daemon, a second during a takeover, and the attached clients.
 const CLIENTS_MAX: usize = 128;
 
-/// Docker's.
+/// The number of health check results that Docker keeps.
 const CHECKS_KEPT: usize = 5;
 
-/// For all secrets and configs to have come.
+/// How long to wait for all secrets and configs.
 const FILES_LIMIT: Duration = Duration::from_secs(30);
 
-/// For a reader that is to come before the program writes.
+/// How long to hold back the output for a reader that has yet to attach.
 const READER_LIMIT: Duration = Duration::from_secs(30);
 
-/// For readers of a program's output that want all of it.
+/// How long to wait for lossless readers to take the rest of the output.
 const READERS_LIMIT: Duration = Duration::from_secs(10);
 
-/// For a daemon that is slow to read the last report.
+/// How long to wait for a daemon to read the last report.
 const FAREWELL_LIMIT: Duration = Duration::from_secs(1);
 
-/// For the container's last processes and its groups to go.
+/// How long to wait for the container's last processes and its cgroups to disappear.
 const CLEAN_LIMIT: Duration = Duration::from_secs(10);

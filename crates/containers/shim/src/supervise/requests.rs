@@ -1,7 +1,6 @@
-//! A shim's part of each request.
+//! Carries out the daemon's requests, and the actions that are due at a deadline.
 //!
-//! Owns: their effects, and those that are due at a time. Does not know: connections.
-//! Invariant: a container is killed at its time also when it is frozen, and without a daemon.
+//! A container is killed at its deadline even if it is frozen, and even if no daemon is running.
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -71,7 +70,8 @@ impl Shim {
         }
     }
 
-    /// Only what runs has anybody to signal; it is not reaped yet, so the number is still its own.
+    /// Signals the main process if it is running. It has not been reaped yet, so its PID cannot
+    /// have been reused.
     fn signal(&mut self, number: i32) {
         if number == libc::SIGKILL {
             // On cgroup v1 a frozen process does not die.

@@ -1,9 +1,7 @@
-//! The streams of a program.
+//! Moves a process's output to the log files and to attached readers, and their input to the
+//! process.
 //!
-//! Owns: its output on the way into the files and to readers, and the input on the way to it.
-//! Does not know: who reads or types.
-//! Invariant: a file that cannot be written and a reader that may miss some never hold the program
-//! up.
+//! Neither an unwritable log file nor a lossy reader ever blocks the process.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -19,7 +17,7 @@ pub(super) struct Streams {
     sources: [Option<(File, Stream)>; 2],
     stdin: Option<File>,
     typed: VecDeque<u8>,
-    /// Close the input behind what is typed already.
+    /// Close stdin once the pending input has been written.
     closing: bool,
     terminal: bool,
     log: Option<LogWriter>,
@@ -56,7 +54,7 @@ impl Streams {
         self.sources.iter().flatten().map(|(file, _)| file.as_fd())
     }
 
-    /// Where typed bytes are waiting to be taken.
+    /// Returns the descriptor to poll if input is waiting to be written.
     pub(super) fn waiting_input(&self) -> Option<BorrowedFd<'_>> {
         self.stdin.as_ref().filter(|_| !self.typed.is_empty()).map(AsFd::as_fd)
     }
@@ -65,7 +63,7 @@ impl Streams {
         self.typed.len() < INPUT_BYTES_MAX
     }
 
-    /// Takes what is there; `false` when there is nothing.
+    /// Reads the available output, and returns `false` if there is none.
     pub(super) fn read_some(&mut self, mut told: impl FnMut(bool, &[u8])) -> bool {
         let mut read = false;
         for source in &mut self.sources {
@@ -122,7 +120,7 @@ impl Streams {
         self.pass_input();
     }
 
-    /// Gives the program as much as it takes.
+    /// Writes as much input as the process accepts.
     pub(super) fn pass_input(&mut self) {
         while let Some(stdin) = &mut self.stdin {
             let (first, _) = self.typed.as_slices();
@@ -153,7 +151,7 @@ impl Streams {
         }
     }
 
-    /// The program has ended: lines without a newline are written, too.
+    /// Called after the process has exited, to log unterminated lines too.
     pub(super) fn finish(&mut self) {
         let Some(log) = &mut self.log else { return };
         log.finish(now_ns());

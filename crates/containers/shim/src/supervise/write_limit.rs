@@ -17,7 +17,7 @@ pub(super) struct WriteLimit {
     has_ended: bool,
     /// A user had paused the container before, so it stays paused afterwards.
     was_paused: bool,
-    /// What the daemons were last told.
+    /// The state that was last reported to the daemons.
     reported: Option<Report>,
 }
 
@@ -27,7 +27,7 @@ impl WriteLimit {
         self.pause_at = (pause_ms > 0 && !self.has_ended).then_some(pause_ms);
     }
 
-    /// Lifts the limit for good, because the container is being killed or has exited.
+    /// Lifts the limit permanently, because the container is being killed or has exited.
     pub(super) fn end(&mut self) {
         self.has_ended = true;
         self.was_paused = false;

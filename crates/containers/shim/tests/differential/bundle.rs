@@ -1,6 +1,6 @@
-//! A bundle on disk, and the two runtimes.
+//! Creates OCI bundles, and runs them with runc or with Shoal's executor.
 //!
-//! Invariant: each run has a fresh root; nothing of it is left afterwards.
+//! Each run gets a fresh root, which is removed afterwards.
 
 use std::ffi::CStr;
 use std::fs;
@@ -29,7 +29,7 @@ pub(crate) enum Runtime {
     Ours,
 }
 
-/// A faulty executor reaches only what dies with this process.
+/// Enters new namespaces, so that a faulty executor cannot affect the host.
 pub(crate) fn isolate() {
     let flags = CloneFlags::CLONE_NEWNS
         | CloneFlags::CLONE_NEWNET
@@ -49,7 +49,7 @@ pub(crate) fn shared() -> PathBuf {
     top().join("shared")
 }
 
-/// The image: this program with its libraries, some files, and links that lead astray.
+/// Builds the image: this program with its libraries, some files, and symlinks that point outside.
 pub(crate) fn prepare() {
     let image = top().join("image");
     for dir in ["proc", "dev", "sys", "etc", "tmp", "bin", "dir", "closed", "run"] {
@@ -177,7 +177,7 @@ impl Bundle {
         if status.success() { Ok(output) } else { Err(format!("{status}: {errors}")) }
     }
 
-    /// Runs a container that stays, joins it with the process of the configuration, and ends it.
+    /// Starts a long-running container, runs the configured process in it, and stops it.
     pub(crate) fn join(mut self, runtime: Runtime) -> Result<String, String> {
         let joining = self.config.process.clone();
         self.config.process = crate::fields::plain().process;
@@ -236,7 +236,7 @@ fn terminal() -> (OwnedFd, OwnedFd) {
     (pair.master, pair.slave)
 }
 
-/// In a process of its own, as the executor needs one with a single thread.
+/// Runs in a separate process, because the executor needs a single thread.
 pub(crate) fn run_ours(dir: &Path) -> ExitCode {
     let config: Config =
         serde_json::from_slice(&fs::read(dir.join("config.json")).unwrap()).unwrap();

@@ -1,4 +1,5 @@
-//! The program inside: prints one fact a line, in a form that does not depend on when it runs.
+//! The probe that runs inside a container. It prints one observation per line, in a form that does
+//! not depend on when it runs.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -6,7 +7,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 pub(crate) const SUBCOMMAND: &str = "facts";
-/// As its last argument: stays until it is killed, so that somebody can join.
+/// As the last argument, keeps the probe running so that another process can join it.
 pub(crate) const STAY: &str = "stay";
 
 pub(crate) fn print(args: &[String]) -> ExitCode {
@@ -74,8 +75,7 @@ fn limits() {
     }
 }
 
-/// Prints for each namespace if it is the one that the test runs in, which a file of the
-/// environment tells.
+/// Prints for each namespace whether it is the test's own.
 fn spaces() {
     let host = read("/host-spaces");
     for name in ["cgroup", "ipc", "mnt", "net", "pid", "pid_for_children", "user", "uts"] {
@@ -188,7 +188,7 @@ fn groups() {
     }
 }
 
-/// Calls whose answers show what is forbidden.
+/// Tries system calls whose results show what is forbidden.
 fn attempts() {
     let answer = |what: &str, result: i64| {
         let error = std::io::Error::last_os_error().raw_os_error().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! What a case changes of the plain configuration: for each field some values.
+//! The test values for each field of the configuration.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ pub(crate) struct Field {
     pub(crate) values: &'static [Change],
 }
 
-/// Docker's defaults around the probe.
+/// Returns a configuration that runs the probe with Docker's defaults.
 pub(crate) fn plain() -> Config {
     let names =
         ["CHOWN", "DAC_OVERRIDE", "FOWNER", "KILL", "MKNOD", "SETGID", "SETUID", "SYS_CHROOT"];
@@ -78,7 +78,7 @@ pub(crate) fn plain() -> Config {
     }
 }
 
-/// A new field of the configuration does not compile here before it has its values below.
+/// Fails to compile if the configuration has a field without test values.
 #[expect(dead_code, reason = "the compiler reads it")]
 fn all_fields_are_known(config: Config) {
     let Config {
@@ -454,7 +454,7 @@ pub(crate) const FIELDS: &[Field] = &[
     },
 ];
 
-/// Of a program that joins a container.
+/// The fields of an exec process.
 pub(crate) const JOINING: &[(&str, Change)] = &[
     ("plain", |_| {}),
     ("user", |c| user(c, 1_000, 1_001, &[5])),

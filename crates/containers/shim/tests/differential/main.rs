@@ -1,12 +1,10 @@
-//! The same OCI configuration under runc and under our executor: a program inside prints all that
-//! a process can observe, and both texts must be equal.
+//! Runs the same OCI configuration under runc and under Shoal's executor, and compares everything
+//! that a process inside can observe.
 //!
-//! Owns: the list of cases, and the comparison.
-//! Does not know: how a container is made.
-//! Invariant: everything runs in namespaces of its own, so that a faulty executor does not reach
-//! the machine. Needs root and the Debian package `runc`.
+//! The tests need root and the Debian package `runc`. They run in their own namespaces, so that a
+//! faulty executor cannot affect the host.
 //!
-//! `SHOAL_CASES` says how many random configurations are tried, `SHOAL_SEED` which come first.
+//! `SHOAL_CASES` sets how many random configurations are tried, and `SHOAL_SEED` the first seed.
 
 #![allow(unsafe_code, clippy::unwrap_used)] // A test: see the lints of the workspace.
 
@@ -30,7 +28,7 @@ const TESTS: &[Test] = &[
     ("a_joining_program_has_its_limit_of_open_files", joining_with_open_files),
 ];
 
-/// Lines that differ for a reason: where they begin, and the reason.
+/// The prefixes of lines that may differ, each with the reason.
 const KNOWN: &[(&str, &str)] = &[
     ("parent-death-signal", "ours ends with its shim, where the caller wants it"),
     ("device 10:200", "runc 1.1 lets every container open tunnels; runc 1.2 does not, nor do we"),
@@ -57,7 +55,7 @@ fn compare(name: &str, config: &shim::oci::Config) -> Result<(), String> {
     same(name, &of(Runtime::Runc), &of(Runtime::Ours))
 }
 
-/// Both refusing counts as the same.
+/// It also counts as the same if both runtimes reject the configuration.
 fn same(
     name: &str,
     runc: &Result<String, String>,

@@ -1,4 +1,4 @@
-//! Numbers that a seed repeats.
+//! A small seeded random number generator.
 
 pub(crate) struct Random(u64);
 

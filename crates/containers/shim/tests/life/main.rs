@@ -1,9 +1,8 @@
-//! A container under its shim, without a daemon: this binary is the tests and the shim.
+//! Tests a container under its shim, without a daemon. This binary is both the test runner and the
+//! shim.
 //!
-//! Owns: what only shows while a program runs, joins or ends.
-//! Does not know: images; a busybox is enough.
-//! Invariant: runs as root on cgroup v1, hybrid and v2. Arguments select tests by part of their
-//! name.
+//! The tests cover behaviour that only shows while a process runs, joins or exits. They need root,
+//! and work on cgroup v1, hybrid and v2. Arguments select tests by part of their name.
 
 #![allow(unsafe_code, clippy::unwrap_used)] // A test: see the lints of the workspace.
 

@@ -1,4 +1,4 @@
-//! A root with a busybox, and a shim that is talked to as a daemon does.
+//! Test fixtures: a busybox root file system, and a shim that is driven as the daemon would.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -20,7 +20,7 @@ use shim::oci::{
 };
 use shim::proto::{Attach, DataFilePiece, Decoder, Report, Request};
 
-/// Also in an emulated machine.
+/// Long enough for an emulated machine.
 const LIMIT: Duration = Duration::from_secs(60);
 
 const APPLETS: &[&str] = &["sh", "sleep", "grep", "mkdir", "cat", "ls"];
@@ -117,7 +117,7 @@ impl ShimInput {
     }
 }
 
-/// One whose shim runs; killed when it is dropped.
+/// A container with a running shim. It is killed when dropped.
 pub(crate) struct Container {
     dir: PathBuf,
     group: PathBuf,
@@ -188,7 +188,7 @@ impl Container {
         self.stream.write_all(&request.encode()).unwrap();
     }
 
-    /// The next report that is wanted; others are passed over.
+    /// Returns the next report that matches, and skips the others.
     pub(crate) fn hear(&mut self, is_wanted: impl Fn(&Report) -> bool) -> Report {
         let mut buffer = [0; 4096];
         loop {
@@ -204,7 +204,7 @@ impl Container {
         }
     }
 
-    /// Its exit code, and what it has written.
+    /// Returns its exit code and its output.
     pub(crate) fn end(mut self) -> (i32, String) {
         let exited = self.hear(|report| matches!(report, Report::Exited { .. }));
         let Report::Exited { code, .. } = exited else { unreachable!() };

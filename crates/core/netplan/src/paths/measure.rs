@@ -1,9 +1,7 @@
-//! The paths to all peers of one network, measured at once.
+//! Measures loss, latency and MTU on the paths to all peers of one network at once.
 //!
-//! Owns: how many questions are asked, of which sizes, and what was found.
-//! Does not know: sockets and clocks.
-//! Invariant: it ends, whatever is answered: every stage asks a fixed number of questions and waits
-//! a fixed time.
+//! A measurement always finishes, whatever the replies are: each stage sends a fixed number of
+//! probes and waits a fixed time.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,29 +10,29 @@ use types::{NodeId, PathCheck};
 
 use super::{Peers, SMALL_BYTES};
 
-/// Measurements of one path.
+/// The results for one path.
 #[derive(Clone, Copy, Debug)]
 struct Measurement {
     node: NodeId,
     sent: u32,
     answered: u32,
-    /// Of the answers to small questions, together.
+    /// The sum of the round-trip times of the small probes.
     round_us: u64,
-    /// Of the largest packet that should pass.
+    /// The size of the largest packet that should pass.
     wanted: u32,
-    /// Of the largest one that came back; zero: none did.
+    /// The size of the largest packet that came back, or zero if none did.
     passes: u32,
-    /// Beyond what passes, this much more does not.
+    /// A packet that is this much larger than `passes` does not pass.
     step: u32,
 }
 
 impl Measurement {
-    /// The largest size that passes is to be found yet.
+    /// Returns `true` while the largest size is still being searched for.
     fn is_open(&self) -> bool {
         self.answered > 0 && self.passes < self.wanted && self.step > 1
     }
 
-    /// How often a size is asked, so that chance hardly ever loses all of its questions or answers.
+    /// Returns how often each size is probed, so that random loss hardly ever hits all attempts.
     fn tries(&self) -> u32 {
         // Of a few questions all may have come through by luck, so one more counts as lost.
         let loss = f64::from(self.sent - self.answered + 1) / f64::from(self.sent + 2);
@@ -43,12 +41,12 @@ impl Measurement {
     }
 }
 
-/// A measurement under way.
+/// A measurement in progress.
 #[derive(Debug)]
 pub struct Measure {
     paths: BTreeMap<u32, Measurement>,
     queue: VecDeque<(u32, u32)>,
-    /// Once everything of a stage is asked: how long answers are waited for.
+    /// When to stop waiting for replies, once all probes of a stage have been sent.
     until: Option<Millis>,
     stage: u32,
     outstanding: usize,
@@ -72,7 +70,8 @@ impl Measure {
         Self { paths, queue, until: None, stage: 0, outstanding: 0 }
     }
 
-    /// Numbers and sizes to ask now, a bounded number every [`MEASURE_TICK`]; `None`: it is over.
+    /// Returns the peers and sizes to probe now, a bounded number per [`MEASURE_TICK`], or `None`
+    /// once the measurement is finished.
     pub fn next(&mut self, now: Millis) -> Option<Vec<(u32, u32)>> {
         if let Some(until) = self.until {
             if now < until && self.outstanding > 0 {
@@ -99,8 +98,8 @@ impl Measure {
         Some(asked)
     }
 
-    /// First everything that is counted; then sizes between what passes and what does not, for
-    /// paths that are cut. `false`: none are.
+    /// The first stage counts loss. Later ones narrow down the largest size on paths that drop
+    /// full-size packets. Returns `false` if there are none.
     fn begin_stage(&mut self) -> bool {
         self.stage += 1;
         self.outstanding = 0;
@@ -149,7 +148,7 @@ impl Measure {
         path.passes = path.passes.max(size);
     }
 
-    /// Returns the measurements made so far.
+    /// Returns the results so far.
     #[must_use]
     pub fn checks(&self) -> Vec<PathCheck> {
         let check = |path: &Measurement| PathCheck {
@@ -165,26 +164,26 @@ impl Measure {
     }
 }
 
-/// How often the next questions are asked for, and how many there are at once.
+/// How often the next batch of probes is sent.
 pub const MEASURE_TICK: Millis = Millis(20);
 const PER_TICK: usize = 40;
 
-/// Small questions of one measurement, shared by the peers, and bounds of what one gets.
+/// The small probes of one measurement, which all peers share.
 const QUESTIONS_MAX: usize = 8_000;
 const ROUNDS_MIN: usize = 4;
 const ROUNDS_MAX: usize = 50;
-/// Questions of the full size; they would pass, so few are enough.
+/// The number of full-size probes. They are expected to pass, so a few are enough.
 const FULL_ROUNDS: usize = 4;
-/// The first packets between two hosts may be lost until the kernels have found each other: they
-/// are not counted, and waited for so long.
+/// The first packets between two hosts can be lost during neighbour discovery, so they are not
+/// counted, and this is how long they are waited for.
 const WARM_UP_PERIOD: Millis = Millis(500);
-/// After the last question of a stage.
+/// How long to wait after the last probe of a stage.
 const ANSWER_PERIOD: Millis = Millis(700);
-/// A range of sizes is cut in so many in one stage, and all of 64 KiB is known after four.
+/// Each stage splits the remaining range into this many sizes, so four stages cover 64 KiB.
 const SIZES: u32 = 16;
 const STAGES_MAX: u32 = 5;
-/// How likely it may be that a size that passes is taken for one that does not, and how many
-/// questions that may cost for one size. With many peers it is less.
+/// The acceptable probability of mistaking a size that passes for one that does not. With many
+/// peers, fewer probes are sent than this would need.
 const ALL_LOST_MAX: f64 = 1e-4;
 const TRIES_MIN: u32 = 2;
 const TRIES_MAX: u32 = 20;

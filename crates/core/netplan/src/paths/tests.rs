@@ -1,6 +1,4 @@
-//! The watch and the measurement, driven by hand: who is asked when, what is made of answers.
-//!
-//! Owns: nothing. Does not know: sockets. Invariant: time is a number here.
+//! Tests the path monitor and measurements with a simulated clock.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -30,7 +28,7 @@ fn peers_on(network: u128, numbers: impl IntoIterator<Item = u32>) -> Arc<Peers>
     Arc::new(Peers { network, mtu: 1450, peers: numbers.into_iter().map(peer).collect() })
 }
 
-/// Runs the watch from one time to another; `answers` says which probe comes back.
+/// Runs the monitor between two times. `answers` decides which probes get a reply.
 fn run(
     watch: &mut Watch,
     from: u64,
@@ -168,7 +166,7 @@ fn peers_that_are_gone_are_not_asked_any_more() {
     assert!(watch.bad_paths(Millis(95_000)).is_empty());
 }
 
-/// Measures paths of which those in `largest` pass packets up to a size.
+/// Measures paths, of which those in `largest` pass packets only up to a size.
 fn measured(largest: &[(u32, u32)], lost: impl Fn(usize) -> bool) -> BTreeMap<u32, PathCheck> {
     let largest: BTreeMap<u32, u32> = largest.iter().copied().collect();
     let mut measure = Measure::new(&peers(largest.keys().copied()));

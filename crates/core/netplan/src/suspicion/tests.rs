@@ -1,6 +1,4 @@
-//! Suspicion on a node with three peers.
-//!
-//! Owns: nothing. Does not know: the shell. Invariant: what is undone is as before.
+//! Tests suspicion on a node with three peers.
 
 use base::Id;
 use types::{
@@ -109,7 +107,8 @@ fn backends(planner: &Planner, scope: Scope, set: &str) -> usize {
     slots(planner.wanted(scope).unwrap(), set)
 }
 
-/// How many elements a set has; of that of backends, how many different ones the blocks have.
+/// Returns the number of elements in a set. For the set of backends, it counts the distinct
+/// backends in the blocks.
 fn slots(wanted: &crate::DesiredState, set: &str) -> usize {
     let elements = |set: &str| wanted.elements.get(set).into_iter().flatten();
     if set != set::BACKEND4 {

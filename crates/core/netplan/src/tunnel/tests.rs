@@ -1,7 +1,5 @@
-//! Encrypted networks on a node, beside plain ones.
-//!
-//! Owns: nothing. Does not know: the shell. Invariant: what was learned in steps is as what is
-//! learned at once.
+//! Tests encrypted networks next to plain ones, and that incremental updates give the same state as
+//! a full one.
 
 use base::Id;
 use proptest::prelude::*;
@@ -153,8 +151,7 @@ fn the_tunnels_ports_are_no_containers_business() {
     assert_eq!(elements(&planner, Scope::Mesh, set::GUARDED).len(), 3);
 }
 
-/// Change that the planner learns of, among three networks, one of them the mesh's, and three
-/// peers.
+/// A change to one of three networks, one of them the ingress network, or to one of three peers.
 #[derive(Clone, Debug)]
 enum Step {
     /// A network is there, encrypted or not, or not there.
@@ -177,7 +174,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The whole that steps lead to.
+/// The full state that the steps add up to.
 #[derive(Default)]
 struct Model {
     own: u32,
@@ -199,7 +196,7 @@ impl Model {
         }
     }
 
-    /// Takes a step, and says it as an increment.
+    /// Applies a step, and returns it as an incremental update.
     fn take(&mut self, step: &Step) -> NetworkMapUpdate {
         let mut update = NetworkMapUpdate::default();
         match step {
@@ -253,15 +250,14 @@ fn scopes(planner: &Planner) -> Vec<Scope> {
     all.chain(planner.is_tunnelled().then_some(Scope::Tunnel)).collect()
 }
 
-/// Without sets that nothing is in.
+/// Leaves out empty sets.
 fn whole(planner: &Planner, scope: Scope) -> Option<DesiredState> {
     let mut wanted = planner.wanted(scope)?.clone();
     wanted.elements.retain(|_, elements| !elements.is_empty());
     Some(wanted)
 }
 
-/// Brings `held`, the state of each namespace, up to date, and checks that `changes` names all that
-/// became different.
+/// Updates `held`, the state of each namespace, and checks that `changes` covers every difference.
 fn follow(held: &mut BTreeMap<Scope, DesiredState>, changes: &All, planner: &Planner) {
     held.retain(|scope, _| planner.wanted(*scope).is_some());
     for scope in scopes(planner) {

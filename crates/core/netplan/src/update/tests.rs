@@ -1,7 +1,4 @@
-//! An update taken in two steps, beside the same in one.
-//!
-//! Owns: nothing. Does not know: the shell. Invariant: routes that were handed over, and what is
-//! answered after them, are the way to what is wanted.
+//! Tests that an update gives the same result in two steps as in one.
 
 use std::net::Ipv4Addr;
 
@@ -77,7 +74,7 @@ fn endpoint(network: u32, number: u32, node: u32) -> EndpointPart {
     }
 }
 
-/// Three peers on each network, and so many endpoints on all nodes in turn.
+/// Returns an update with three peers on each network, and the endpoints spread over the nodes.
 fn update(networks: &[u32], endpoints: u32) -> NetworkMapUpdate {
     let pairs = |number: u32| networks.iter().map(move |network| (*network, number));
     let own = OwnPart {
@@ -112,7 +109,7 @@ fn scopes() -> [Scope; 3] {
     [Scope::Overlay(id(1)), Scope::Overlay(id(2)), Scope::Mesh]
 }
 
-/// Takes an update in two steps; what was wanted in the middle, with all routes in their order.
+/// Applies an update in two steps. Returns the intermediate state, with all routes in their order.
 fn in_two_steps(
     planner: &mut Planner,
     update: &NetworkMapUpdate,

@@ -1,5 +1,6 @@
-//! Generated images: what overlayfs shows of the settled layers, against a model of the rules.
-//! What `umoci` makes of some of them is recorded, so that the model is not our word alone.
+//! Compares what overlayfs shows for generated images with a model of the OCI rules.
+//!
+//! The output of `umoci` for some of the images is recorded, as an independent check of the model.
 
 mod case;
 mod generate;
@@ -23,7 +24,7 @@ fn archives(layers: &[Vec<Line>]) -> Vec<Vec<u8>> {
     layers.iter().enumerate().map(|(at, lines)| archive(at, lines)).collect()
 }
 
-/// Layers as the store has them, in a new directory.
+/// Unpacks and applies the layers in a new directory, as the store would.
 fn settled(archives: &[Vec<u8>], dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     std::fs::create_dir(dir)?;
     let mut below = Vec::new();
@@ -173,7 +174,7 @@ fn record() -> String {
     all
 }
 
-/// `None` where it gives up, as it does when links lead in a circle.
+/// Returns `None` if umoci fails, as it does for a symlink loop.
 fn unpacked_by_umoci(layers: &[Vec<Line>]) -> Option<Listing> {
     let dir = tempfile::tempdir().unwrap();
     let blobs = dir.path().join("image/blobs/sha256");

@@ -1,8 +1,6 @@
-//! Layers on their way out of the store.
+//! Produces the tar archive of a stored layer, and remembers which registries have it.
 //!
-//! Owns: the archive of a stored layer, and notes on where registries have it.
-//! Does not know: who reads the archive.
-//! Invariant: notes only save work. Without them everything is measured or sent again.
+//! These notes are only a cache. Without them, a layer is measured or uploaded again.
 
 use std::fs;
 use std::io::{self, Write};
@@ -14,7 +12,7 @@ use crate::digest::Measure;
 use crate::outline::{OUTLINE, replay};
 use crate::tree::write_layer;
 
-/// The uncompressed archive that a layer gives, the same each time.
+/// The digest and size of a layer's uncompressed archive, which is the same every time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct LayerArchive {
     pub(crate) digest: String,
@@ -23,7 +21,7 @@ pub(crate) struct LayerArchive {
     is_replayed: bool,
 }
 
-/// A layer as one repository has it.
+/// A layer as one repository stores it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RemoteBlob {
     /// With the registry: `docker.io/library/debian`.
@@ -42,7 +40,7 @@ struct Notes {
 }
 
 impl DiskStore {
-    /// Reads the whole layer when it is asked for the first time.
+    /// Describes a layer's archive. The first call reads the whole layer.
     pub(crate) fn archive_of(&self, layer: &str) -> io::Result<LayerArchive> {
         if let Some(known) = self.notes(layer).archive {
             return Ok(known);
@@ -61,7 +59,7 @@ impl DiskStore {
         Ok(archive)
     }
 
-    /// As [`Self::archive_of`], but reads the layer now, to notice files that have changed since.
+    /// Like [`Self::archive_of`], but always reads the layer, to notice files that have changed.
     pub(crate) fn measure_again(&self, layer: &str) -> io::Result<LayerArchive> {
         self.note(layer, |notes| notes.archive = None);
         self.archive_of(layer)
@@ -80,7 +78,7 @@ impl DiskStore {
         self.notes(layer).blobs
     }
 
-    /// Only for a blob whose content this node has seen: a push takes its word for the layer.
+    /// Call this only for a blob whose content this node has verified, because a push relies on it.
     pub(crate) fn note_blob(&self, layer: &str, blob: RemoteBlob) {
         self.note(layer, |notes| {
             notes.blobs.retain(|known| *known != blob);
@@ -110,5 +108,5 @@ impl DiskStore {
 
 const NOTES: &str = "notes.json";
 
-/// Each may cost a push one request.
+/// Each remembered blob may cost a push one request.
 const BLOBS_MAX: usize = 8;

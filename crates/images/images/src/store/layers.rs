@@ -1,9 +1,8 @@
-//! Layers on their way into the store.
+//! Adds layers to the store, and decides what they are named.
 //!
-//! Owns: under which name a layer is kept, and when it may have that name.
-//! Does not know: where archives come from.
-//! Invariant: a layer that needs nothing of those below it is kept once for all images. Any other
-//! is kept for what it lies on, and gets its name only when all of that is there.
+//! A self-contained layer is stored once and shared by all images. A layer that depends on those
+//! below it is stored once per chain of lower layers, and gets its name only after all of them are
+//! stored.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -24,19 +23,19 @@ use crate::settle::settle;
 use crate::tree::write_layer;
 use crate::unpack::{Needs, unpack_outlined};
 
-/// One layer of one image.
+/// A layer at its position in one image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LayerPosition {
-    /// Digest of its archive.
+    /// The digest of its uncompressed archive.
     pub(crate) diff_id: String,
     /// Its name when it needs nothing. None where the image has the same layer further down:
     /// overlayfs takes no directory twice.
     alone: Option<String>,
-    /// Its name when it needs to know what is below.
+    /// Its name if it depends on the layers below it.
     chained: String,
 }
 
-/// The places of an image's layers, by their digests, lowest first.
+/// Computes the positions of an image's layers from their digests, lowest first.
 pub(crate) fn places(diff_ids: &[String]) -> Vec<LayerPosition> {
     let mut chain = String::from(CHAINED_NAMES);
     let place = |(at, diff_id): (usize, &String)| {
@@ -65,25 +64,25 @@ impl LayerPosition {
     }
 }
 
-/// A layer that has its name.
+/// A layer that is in the store under its final name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct StoredLayer {
     pub(crate) name: String,
     pub(crate) bytes: u64,
 }
 
-/// A layer that was unpacked; without a name it is thrown away with this.
+/// An unpacked layer that has no name yet. Dropping it discards the layer.
 #[derive(Debug)]
 pub(crate) struct Loose {
     ingest: PathBuf,
     trash: PathBuf,
     needs: Needs,
     bytes: u64,
-    /// Let go of when the layer has its name or is in the trash.
+    /// Released once the layer has its name or is in the trash.
     held: Option<SweepGuard>,
 }
 
-/// While it is there nobody looks for layers that can go, and after the last one somebody does.
+/// Postpones garbage collection until the last clone is dropped.
 pub(crate) type SweepGuard = Arc<dyn Any + Send + Sync>;
 
 impl Loose {
@@ -106,7 +105,7 @@ impl Drop for Loose {
 }
 
 impl DiskStore {
-    /// The layer for this place, if it is there.
+    /// Returns the layer for this position, if it is stored.
     pub(crate) fn find_layer(&self, place: &LayerPosition) -> Option<StoredLayer> {
         let known = self.known();
         let kept = |name: &String| {
@@ -115,7 +114,7 @@ impl DiskStore {
         place.names().find_map(kept)
     }
 
-    /// Bytes of all layers that images have, each once.
+    /// Returns the size of all layers that belong to images, counting each once.
     pub(crate) fn layers_size(&self) -> u64 {
         let known = self.known();
         let all: BTreeSet<&String> =
@@ -123,7 +122,7 @@ impl DiskStore {
         all.into_iter().filter_map(|name| known.layers.get(name)).sum()
     }
 
-    /// Before layers are fetched that take at least so many bytes.
+    /// Call this before fetching layers that need at least `bytes`.
     pub(crate) fn check_room(&self, bytes: u64) -> Result<(), RuntimeError> {
         let free = free_bytes(&self.data_dir).map_err(io_failed("see the room", &self.data_dir))?;
         if bytes > free {
@@ -132,7 +131,7 @@ impl DiskStore {
         Ok(())
     }
 
-    /// Waits for whoever fetches this layer now.
+    /// Waits until no other task is fetching this layer.
     pub(crate) async fn layer_turn(&self, place: &LayerPosition) -> OwnedMutexGuard<()> {
         let turn = {
             let mut turns = self.layer_turns.lock().unwrap_or_else(PoisonError::into_inner);
@@ -142,8 +141,8 @@ impl DiskStore {
         turn.lock_owned().await
     }
 
-    /// Unpacks a layer from `archive`, if its uncompressed digest is the place's. `check` is called
-    /// after the archive was read to its end and may still refuse.
+    /// Unpacks a layer, and fails unless its uncompressed digest matches the position. `check` runs
+    /// after the archive has been read to its end, and may still reject it.
     pub(crate) fn unpack(
         &self,
         place: &LayerPosition,
@@ -159,7 +158,7 @@ impl DiskStore {
         Ok(loose)
     }
 
-    /// Unpacks a layer, and answers the digest of its uncompressed archive too.
+    /// Unpacks a layer whose digest is not known yet, and also returns that digest.
     pub(crate) fn unpack_any(
         &self,
         archive: &mut dyn io::Read,
@@ -186,7 +185,7 @@ impl DiskStore {
         Ok(measure.finish().0)
     }
 
-    /// Takes the upper directory of an overlay as a layer, and answers its digest too.
+    /// Turns an overlay's upper directory into a layer, and also returns its digest.
     pub(crate) fn adopt(&self, upper: &Path) -> Result<(Loose, String), RuntimeError> {
         let ingest = self.ingest_path()?;
         let trash = self.trash_dir();
@@ -206,7 +205,8 @@ impl DiskStore {
         self.write(&[], &[], &self.known().layers)
     }
 
-    /// One sync for all layers: without it a power cut leaves empty files under a good name.
+    /// Syncs all layers at once. Without this, a power cut could leave empty files under a valid
+    /// name.
     pub(super) fn sync_files(&self) -> Result<(), RuntimeError> {
         let dir = self.layers_dir();
         fs::File::open(&dir)
@@ -214,13 +214,13 @@ impl DiskStore {
             .map_err(io_failed("sync the layers", &dir))
     }
 
-    /// Bytes of these layers together.
+    /// Returns the total size of these layers.
     pub(crate) fn size_of(&self, layers: &[String]) -> u64 {
         let known = self.known();
         layers.iter().filter_map(|name| known.layers.get(name)).sum()
     }
 
-    /// Gives a layer its name if it needs nothing; else it comes back and has to wait for those
+    /// Stores a self-contained layer. Any other layer is handed back, and has to wait for those
     /// below it.
     pub(crate) fn keep_alone(
         &self,
@@ -233,7 +233,8 @@ impl DiskStore {
         }
     }
 
-    /// Settles a layer on `below`, the names of the layers under it, lowest first.
+    /// Applies a layer on top of `below`, the names of the lower layers from the bottom up, and
+    /// stores it.
     pub(crate) fn keep_on(
         &self,
         place: &LayerPosition,
@@ -266,12 +267,12 @@ impl DiskStore {
     }
 }
 
-/// Version of the unpacking rules. It goes into the names of layers besides digests, so that a
-/// layer that was unpacked by other rules has another name.
+/// The version of the unpacking rules. It is hashed into each layer's name, so that a layer that
+/// was unpacked by other rules has another name.
 const NAMES: &str = "settled-1";
-/// The same for layers that are named after those below them. Format 3 stored unverified content
-/// from other nodes under such names, so none of its names may satisfy a pull. A layer with a name
-/// of its own has always been checked against its digest.
+/// The version for layers that are named after those below them. Format 3 stored unverified content
+/// from other nodes under such names, so none of its names may satisfy a pull. Self-contained
+/// layers have always been verified.
 const CHAINED_NAMES: &str = "settled-2";
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! An image store that format 1 wrote is kept in the repository, and opened here.
+//! Checks that an image store written by format 1, which is kept in the repository, still opens.
 //!
-//! When the format changes, this directory stays and another one is recorded beside it, with
-//! `SHOAL_RECORD_DIR=… cargo test -p runtime recorded`.
+//! When the format changes, keep that directory and record another one next to it with
+//! `SHOAL_RECORD_DIR=… cargo test -p images recorded`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use registry::digest_of;
 use super::layers::places;
 use super::{DiskStore, LAYERS_DIR, StoredImage};
 
-/// One file in one layer: what an empty directory cannot hide.
+/// Returns a layer with one file, so that it cannot be mistaken for an empty directory.
 fn layer() -> Vec<u8> {
     let mut layer = tar::Builder::new(Vec::new());
     let mut header = tar::Header::new_ustar();
@@ -39,7 +39,7 @@ fn image_v1() -> StoredImage {
     }
 }
 
-/// Its name in the store.
+/// Stores the layer and returns its name.
 fn place_layer(store: &DiskStore) -> String {
     let layer = layer();
     let place = places(&[digest_of(&layer)]).remove(0);

@@ -1,8 +1,6 @@
-//! The block that every entry begins with.
+//! Parses the 512-byte header block of a tar entry.
 //!
-//! Owns: where each field stands and how numbers are written there.
-//! Does not know: the headers that correct it.
-//! Invariant: a block whose checksum is wrong never becomes a header.
+//! A block with a wrong checksum is always rejected.
 
 use std::io;
 
@@ -28,7 +26,7 @@ impl Header {
         Ok(header)
     }
 
-    /// The letter that says what follows.
+    /// Returns the byte that gives the entry's type.
     pub(super) fn kind(&self) -> u8 {
         self.0[156]
     }
@@ -63,7 +61,7 @@ impl Header {
         self.number(124..136)
     }
 
-    /// A time that cannot be read is no reason to refuse a file.
+    /// An invalid time is not a reason to reject the file.
     pub(super) fn modified(&self) -> Time {
         let field = &self.0[136..148];
         let seconds = match field[0] {
@@ -81,7 +79,7 @@ impl Header {
         Ok((number(329..337)?, number(337..345)?))
     }
 
-    /// The first part of GNU's old map.
+    /// Returns the first part of a sparse map in the old GNU format.
     pub(super) fn sparse_map(&self) -> io::Result<sparse::Map> {
         if !self.0[257..].starts_with(b"ustar ") {
             return Err(bad("a sparse file in a form that is not GNU's"));
@@ -101,13 +99,13 @@ impl Header {
 }
 
 impl sparse::Map {
-    /// A block of 21 pieces; answers whether another one follows.
+    /// Adds a block of 21 segments, and returns whether another block follows.
     pub(super) fn add_block(&mut self, block: &Block) -> io::Result<bool> {
         self.add(&block[..504])?;
         Ok(block[504] != 0)
     }
 
-    /// Pieces of twelve bytes of offset and twelve of length; an empty one is the last.
+    /// Adds segments of a 12-byte offset and a 12-byte length each, up to the first empty one.
     fn add(&mut self, pieces: &[u8]) -> io::Result<()> {
         for piece in pieces.chunks_exact(24) {
             if piece[0] == 0 {
@@ -123,7 +121,7 @@ impl sparse::Map {
     }
 }
 
-/// Octal digits, or with the first bit set the bytes of the number itself.
+/// Parses octal digits, or a binary number if the first bit is set.
 fn parse_number(field: &[u8]) -> io::Result<u64> {
     let wrong = || bad(format!("the number {:?}", String::from_utf8_lossy(field)));
     if field[0] & 0x80 != 0 {

@@ -1,9 +1,8 @@
-//! Reads tar archives in the dialects that image layers come in: old, ustar, GNU and pax.
+//! Reads tar archives in the dialects that image layers use: V7, ustar, GNU and pax, including
+//! sparse files.
 //!
-//! Owns: headers and what goes before them, sparse files, the way from one entry to the next.
-//! Does not know: what becomes of an entry.
-//! Invariant: nothing is allocated by a size that the archive only claims, and the bytes passed
-//! over for an entry are as many as its size says, whichever of its headers said it.
+//! The reader never allocates memory according to a size that the archive merely claims. It always
+//! skips exactly an entry's size, whichever of the entry's headers gave that size.
 
 mod header;
 mod pax;
@@ -16,9 +15,9 @@ use header::Header;
 use pax::Records;
 use sparse::Segment;
 
-/// Where an archive comes from.
+/// The input of a [`TarReader`].
 pub(crate) trait Source: Read + Sized {
-    /// Goes on behind the next `count` bytes.
+    /// Skips the next `count` bytes.
     fn pass(&mut self, count: u64) -> io::Result<()> {
         let passed = io::copy(&mut self.by_ref().take(count), &mut io::sink())?;
         if passed == count { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
@@ -33,7 +32,7 @@ impl Source for Box<dyn Read> {}
 pub(crate) enum Kind {
     File,
     Directory,
-    /// Another name of an earlier entry.
+    /// A hard link to an earlier entry.
     Link,
     Symlink,
     Char,
@@ -41,11 +40,11 @@ pub(crate) enum Kind {
     Fifo,
 }
 
-/// One entry, with all that was said of it.
+/// An entry, with its extended headers applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Entry {
     pub(crate) path: Vec<u8>,
-    /// Path that a link leads to.
+    /// The target of a link.
     pub(crate) target: Vec<u8>,
     pub(crate) kind: Kind,
     pub(crate) mode: u32,
@@ -54,7 +53,7 @@ pub(crate) struct Entry {
     pub(crate) modified: Time,
     /// Major and minor number.
     pub(crate) device: (u32, u32),
-    /// Bytes of the archive that are the file's, without holes.
+    /// How many bytes of the archive belong to the file. Holes do not count.
     pub(crate) stored: u64,
     /// Extended attributes by name.
     pub(crate) attributes: Vec<(Vec<u8>, Vec<u8>)>,
@@ -62,22 +61,21 @@ pub(crate) struct Entry {
     segments: Vec<Segment>,
 }
 
-/// Since 1970.
+/// A time since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Time {
     pub(crate) seconds: i64,
     pub(crate) nanoseconds: u32,
 }
 
-/// Goes through an archive once, from its beginning.
+/// Reads an archive once, from start to end.
 pub(crate) struct Tape<R> {
     source: R,
     position: u64,
-    /// Of the entry's content and the zeros behind it.
+    /// The bytes of the current entry's content and padding that have not been read.
     unread: u64,
     padding: u64,
-    /// Global records: they hold for all entries that have no records of their own for the same
-    /// field.
+    /// The global pax records, which apply to every entry that does not override them.
     global: Records,
     buffer: Box<[u8]>,
 }
@@ -88,7 +86,7 @@ impl<R: Source> Tape<R> {
         Self { source, position: 0, unread: 0, padding: 0, global: Records::default(), buffer }
     }
 
-    /// The next entry; `None` at the archive's end.
+    /// Returns the next entry, or `None` at the end of the archive.
     pub(crate) fn next(&mut self) -> io::Result<Option<Entry>> {
         let mut records = Records::default();
         let (mut long_path, mut long_target) = (None, None);
@@ -119,12 +117,12 @@ impl<R: Source> Tape<R> {
         }
     }
 
-    /// Where the content of the last entry begins, if it is stored in one piece.
+    /// Returns the offset of the current entry's content, if it is stored contiguously.
     pub(crate) fn content_position(&self, entry: &Entry) -> Option<u64> {
         (entry.stored == entry.length).then_some(self.position)
     }
 
-    /// Writes the content of the last entry; `file` is empty and stays open.
+    /// Writes the current entry's content to `file`, which must be empty.
     pub(crate) fn write_content(&mut self, entry: &Entry, file: &mut File) -> io::Result<()> {
         for segment in &entry.segments {
             if segment.offset > 0 {
@@ -237,7 +235,7 @@ impl<R: Source> Tape<R> {
         Ok(Some(sparse::Map { length, segments: numbers.segments() }))
     }
 
-    /// The content of an entry that is about another one.
+    /// Reads the content of an extended header, which describes the next entry.
     fn text(&mut self) -> io::Result<Vec<u8>> {
         if self.unread > TEXT_BYTES_MAX {
             return Err(bad(format!("a header of more than {TEXT_BYTES_MAX} bytes")));
@@ -272,7 +270,7 @@ impl<R: Source> Tape<R> {
         Ok(())
     }
 
-    /// Two blocks of zeros are the end, and so is the end of the file.
+    /// Returns `None` at two blocks of zeros, or at the end of the input.
     fn header(&mut self) -> io::Result<Option<Header>> {
         let Some(block) = self.block()? else { return Ok(None) };
         if block.iter().any(|byte| *byte != 0) {
@@ -286,7 +284,7 @@ impl<R: Source> Tape<R> {
         }
     }
 
-    /// `None` when nothing is left.
+    /// Returns `None` at the end of the input.
     fn block(&mut self) -> io::Result<Option<Block>> {
         let mut block = [0; BLOCK_BYTES];
         let mut filled = 0;
@@ -313,7 +311,7 @@ fn bad(problem: impl Into<String>) -> io::Error {
 const BLOCK_BYTES: usize = 512;
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// Of one header that is about another entry: some paths and attributes, which have 64 kB each.
+/// The size limit for an extended header. It holds a few paths, and attributes of up to 64 kB each.
 const TEXT_BYTES_MAX: u64 = 1024 * 1024;
 
 #[cfg(test)]

@@ -1,9 +1,7 @@
-//! Records that correct a header, as pax writes them: `LENGTH KEY=VALUE` and a line's end.
+//! Parses pax extended header records, which have the form `LENGTH KEY=VALUE\n`.
 //!
-//! Owns: telling records apart by their length, as values may hold any byte.
-//! Does not know: which entry they are about.
-//! Invariant: a record with an empty value counts as none, except for attributes, which may be
-//! empty.
+//! Values may contain any byte, so records are split by their length. A record with an empty value
+//! counts as absent, except for extended attributes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +18,7 @@ pub(super) struct Records {
 }
 
 impl Records {
-    /// Adds what a header says.
+    /// Adds the records of one header.
     pub(super) fn read(&mut self, mut text: &[u8]) -> io::Result<()> {
         self.bytes += text.len() as u64;
         if self.bytes > TEXT_BYTES_MAX {
@@ -40,7 +38,7 @@ impl Records {
         Ok(())
     }
 
-    /// These, and for keys that are not here those of `global`.
+    /// Fills in missing keys from `global`.
     pub(super) fn over(mut self, global: &Self) -> Self {
         for (key, value) in &global.values {
             self.values.entry(key.clone()).or_insert_with(|| value.clone());
@@ -56,7 +54,7 @@ impl Records {
         self.text(key).map(|value| parse_decimal(&value)).transpose()
     }
 
-    /// Seconds with a fraction, also before 1970.
+    /// Parses fractional seconds, which may be negative.
     pub(super) fn time(&self, key: &[u8]) -> io::Result<Option<Time>> {
         let Some(value) = self.text(key) else { return Ok(None) };
         let (negative, digits) = match value.strip_prefix(b"-") {
@@ -84,7 +82,7 @@ impl Records {
         self.values.iter().filter_map(attribute).collect()
     }
 
-    /// `true` if the content begins with the map of a sparse file: form 1.0.
+    /// Returns `true` if the content starts with a sparse map, as in format 1.0.
     pub(super) fn has_map_in_content(&self) -> io::Result<bool> {
         let version = (self.number(b"GNU.sparse.major")?, self.number(b"GNU.sparse.minor")?);
         match version {
@@ -98,7 +96,7 @@ impl Records {
         }
     }
 
-    /// The map of forms 0.0 and 0.1.
+    /// Returns the sparse map of formats 0.0 and 0.1.
     pub(super) fn sparse_map(&self) -> io::Result<Option<sparse::Map>> {
         let numbers = match self.text(b"GNU.sparse.map") {
             Some(map) => {
@@ -115,7 +113,7 @@ impl Records {
     }
 }
 
-/// `KEY=VALUE` of the first record, which `text` then no longer has.
+/// Removes the first record from `text`, and returns its `KEY=VALUE`.
 fn split_record<'a>(text: &mut &'a [u8]) -> Option<&'a [u8]> {
     let blank = text.iter().take(20).position(|byte| *byte == b' ')?;
     let length = usize::try_from(parse_decimal(&text[..blank]).ok()?).ok()?;

@@ -1,15 +1,13 @@
-//! Files with holes: which pieces of them an archive has.
+//! Describes which parts of a sparse file an archive stores, for all four GNU formats.
 //!
-//! Owns: the map and its check.
-//! Does not know: which of GNU's four forms it was written in.
-//! Invariant: a checked map has its pieces in order, and together they are what is stored.
+//! In a validated map, the segments are in order and add up to the stored size.
 
 use std::io;
 
 use super::pax::parse_decimal;
 use super::{Block, bad};
 
-/// Bytes that are there; between them are zeros.
+/// A range of stored bytes. The gaps between segments are zeros.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Segment {
     pub(super) offset: u64,
@@ -18,13 +16,13 @@ pub(super) struct Segment {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Map {
-    /// Of the file, holes included.
+    /// The length of the file, including holes.
     pub(super) length: u64,
     pub(super) segments: Vec<Segment>,
 }
 
 impl Map {
-    /// Its segments, if they fit into the file and need `stored` bytes.
+    /// Returns the segments if they fit into the file and add up to `stored` bytes.
     pub(super) fn checked(&self, stored: u64) -> io::Result<Vec<Segment>> {
         let (mut end, mut sum) = (0, 0u64);
         for segment in &self.segments {
@@ -43,7 +41,8 @@ impl Map {
     }
 }
 
-/// The map of form 1.0: lines with their count, then an offset and a length for each piece.
+/// Parses a map of format 1.0: a line with the segment count, then an offset and a length for each
+/// segment.
 #[derive(Default)]
 pub(super) struct Numbers {
     read: Vec<u64>,
@@ -81,5 +80,5 @@ impl Numbers {
     }
 }
 
-/// A file of a gigabyte with a hole behind every other kilobyte has half of it.
+/// Twice what a 1 GB file needs if every other kilobyte is a hole.
 pub(super) const SEGMENTS_MAX: usize = 1_000_000;

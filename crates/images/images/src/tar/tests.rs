@@ -1,4 +1,4 @@
-//! Archives of GNU tar in all its forms, and headers that nobody should write.
+//! Tests the reader with every format of GNU tar, and with malformed headers.
 
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::process::Command;
 
 use super::*;
 
-/// Path, what it is, and its content.
+/// Returns the path, type and content of each entry.
 fn read(archive: &[u8]) -> io::Result<Vec<(String, Kind, Vec<u8>)>> {
     let (mut tape, mut all) = (Tape::new(archive), Vec::new());
     while let Some(entry) = tape.next()? {
@@ -87,7 +87,7 @@ fn holes_stay_holes_in_every_form() {
     }
 }
 
-/// One header of ustar, its sum right.
+/// Returns a ustar header with a correct checksum.
 fn block(kind: u8, path: &str, size: &[u8]) -> Block {
     let mut block = [0; BLOCK_BYTES];
     block[..path.len()].copy_from_slice(path.as_bytes());

@@ -1,4 +1,4 @@
-//! Pulls and pushes against mocks with the habits of real registries.
+//! Tests pulls and pushes against mocks that behave like real registries.
 
 mod mock;
 

@@ -1,7 +1,7 @@
-//! Requests that write to a repository, by OCI's distribution specification.
+//! Uploads blobs and manifests, and mounts blobs from other repositories.
 //!
-//! Owns: mounts, uploads, manifests, and their retries. Does not know: what blobs hold.
-//! Invariant: a login goes to the registry itself only, wherever that sends an upload.
+//! The requests follow the OCI distribution specification. Credentials go only to the registry
+//! itself, even if it directs an upload to another server.
 
 use std::fs::File;
 use std::io;
@@ -22,7 +22,7 @@ use crate::redirect::{SendError, location};
 use crate::retry::AskError;
 use crate::transport::{Line, STALL_LIMIT, Way};
 
-/// The bytes of a blob, which can be sent more than once.
+/// The bytes of a blob, in a form that can be sent more than once.
 pub enum Content {
     Memory(Bytes),
     File(Arc<File>, u64),
@@ -55,7 +55,8 @@ impl Content {
 }
 
 impl Session {
-    /// Asks for the right to write, and to read `sources`, other repositories of the registry.
+    /// Requests write access to the repository, and read access to `sources`, other repositories of
+    /// the same registry.
     pub fn for_pushing<'a>(mut self, sources: impl Iterator<Item = &'a str>) -> Self {
         self.step = PUSH;
         self.scopes.push_str(",push");
@@ -81,7 +82,7 @@ impl Session {
         })
     }
 
-    /// `true` if the registry has taken the blob from another of its repositories.
+    /// Returns `true` if the registry mounted the blob from another of its repositories.
     pub fn mount_blob<'a>(&'a self, digest: &'a str, from: &'a str) -> BoxFuture<'a, bool> {
         Box::pin(async move {
             let Ok(answer) =
@@ -186,6 +187,7 @@ impl Session {
     }
 }
 
+/// The name of a push in error messages.
 pub const PUSH: &str = "push the image";
 
 const PIECE_BYTES: u64 = 512 * 1024;

@@ -1,8 +1,7 @@
-//! Published ports that the host's firewall would not let in.
+//! Warns about published ports that bypass the host's firewall.
 //!
-//! Owns: the warning about them. Does not know: containers.
-//! Invariant: it only reads. A published port is forwarded, so the chains that guard the host's
-//! own ports never see its packets; administrators rarely expect that.
+//! A published port is forwarded, so the chains that protect the host's own ports never see its
+//! packets, which administrators rarely expect. This module only reads the rules.
 
 use std::io;
 
@@ -18,13 +17,13 @@ use crate::namespace::persistent::enter;
 use crate::node::Node;
 use crate::{DataPath, PortRequest};
 
-/// Ports that are warned of: a range of thousands says no more than its first ones.
+/// How many ports get a warning. For a range of thousands, the first few say enough.
 const WARNINGS_MAX: usize = 8;
-/// Stands for a port that is not chosen yet: one from the kernel's usual range.
+/// Stands in for a port that has not been chosen yet. It is in the kernel's usual range.
 const ANY_PORT: u16 = 49_152;
 
 impl DataPath {
-    /// One warning for each port that others will reach although the firewall closes it.
+    /// Returns a warning for each port that will be reachable although the firewall blocks it.
     pub async fn firewall_warnings(
         &self,
         ports: &[PortRequest],

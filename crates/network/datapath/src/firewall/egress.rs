@@ -1,9 +1,8 @@
-//! The way back through the node that was asked, where nftables cannot write it into packets.
+//! Sends mesh replies back through the node that received the request, on kernels without an
+//! nftables egress hook.
 //!
-//! Owns: a small program on the mesh's VXLAN device, for kernels before 5.16, which have no hook
-//! for what leaves a device (`NF_NETDEV_EGRESS`); finding out whether this is one.
-//! Does not know: who marks packets.
-//! Invariant: it does what `tables::mesh::return_table` does, and one of the two is there.
+//! Before Linux 5.16 there is no `NF_NETDEV_EGRESS`, so a small BPF program on the mesh's VXLAN
+//! device does the job of `tables::mesh::return_table`. Exactly one of the two is installed.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
@@ -17,8 +16,7 @@ use crate::kernel::route;
 use crate::namespace::persistent::in_new;
 use crate::namespace::space::Space;
 
-/// `true` if nftables sees packets that leave a device (egress hook); tried in a namespace that
-/// ends with the call.
+/// Returns `true` if nftables has the egress hook. This is tested in a temporary namespace.
 pub(crate) fn has_hook() -> bool {
     let found = in_new(|| {
         let hook =
@@ -33,7 +31,7 @@ pub(crate) fn has_hook() -> bool {
     found.is_ok()
 }
 
-/// Puts the program on a device, unless it is there.
+/// Attaches the program to a device, unless it is already there.
 pub(crate) fn ensure(space: &mut Space, device: u32) -> io::Result<()> {
     let filters = Message::new(libc::RTM_GETTFILTER, 0, &header(device, 0, EGRESS, 0));
     match space.route.0.dump(filters) {
@@ -66,10 +64,11 @@ fn header(device: u32, handle: u32, parent: u32, info: u32) -> [u8; 20] {
     bytes
 }
 
-/// One instruction: code, registers (what is read in the upper half), offset, number.
+/// One instruction: opcode, registers (the source in the upper half), offset and immediate.
 type Step = (u8, u8, i16, i32);
 
-/// Packets with the mesh's mark get its bytes as the last four of their destination, and lose it.
+/// Copies the mesh's mark into the last four bytes of the destination MAC address, and clears the
+/// mark.
 const PROGRAM: [Step; 18] = [
     (0xbf, 0x16, 0, 0),                // r6 = the packet
     (0x61, 0x67, MARK_AT, 0),          // r7 = its mark
@@ -91,7 +90,7 @@ const PROGRAM: [Step; 18] = [
     (0x95, 0x00, 0, 0),                // the end
 ];
 
-/// `union bpf_attr` of `BPF_PROG_LOAD`, as far as it is used.
+/// The used part of `union bpf_attr` for `BPF_PROG_LOAD`.
 #[repr(C)]
 #[derive(Default)]
 struct Load {
@@ -130,9 +129,9 @@ fn load() -> io::Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd as i32) })
 }
 
-/// In `struct __sk_buff`.
+/// The offset in `struct __sk_buff`.
 const MARK_AT: i16 = 8;
-/// In a frame: the last four bytes of its destination.
+/// The offset of the last four bytes of a frame's destination.
 const HARDWARE_AT: i32 = 2;
 const STORE_BYTES: i32 = 9;
 const PROGRAM_LOAD: libc::c_int = 5;

@@ -1,11 +1,10 @@
-//! Living beside a firewall of somebody else on this host.
+//! Makes Shoal's traffic pass other firewalls on the host, such as ufw, firewalld or Docker's
+//! rules.
 //!
-//! Owns: rules of ours in chains that drop what nobody else decided about, and the chain in which
-//! the administrator may forbid anything first.
-//! Does not know: why a chain drops.
-//! Invariant: nothing of ours stands before a rule of the chain's owner, but for one that drops
-//! everything; so an explicit word of the administrator wins. A table that lets nobody in is named
-//! among the node's conditions, and stops nothing.
+//! If a chain drops packets by default, Shoal adds its rules just before the final drop, so an
+//! administrator's explicit rules still win. It also creates an empty chain in which the
+//! administrator can block anything first. A table that cannot be changed is reported as a node
+//! condition, and does not stop anything.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,7 +20,7 @@ use crate::kernel::nft::{INET, V4_ONLY, V6_ONLY, hook};
 use crate::namespace::persistent::enter;
 use crate::node::Node;
 
-/// A packet that has to pass, and the rule that lets it.
+/// A packet that has to pass, and the rule that allows it.
 #[derive(Clone, Debug)]
 struct Errand {
     hook: u32,
@@ -29,7 +28,7 @@ struct Errand {
     passes: Passes,
 }
 
-/// Traffic that a rule of ours lets pass.
+/// The traffic that one of Shoal's rules allows.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Passes {
     From(String),
@@ -39,11 +38,12 @@ enum Passes {
     Port(u16),
 }
 
-/// Rules of ours that are wanted at each place, in front of the last word of somebody else's chain.
+/// The rules that Shoal wants at each position before another firewall's final drop.
 type DesiredRules = BTreeMap<RulePosition, BTreeMap<Passes, Packet>>;
 
 impl Node {
-    /// Makes our traffic pass chains whose last word is to drop; answers how many rules were set.
+    /// Allows Shoal's traffic in chains that drop by default, and returns how many rules were
+    /// added.
     pub(crate) fn pass_firewalls(&mut self) -> io::Result<usize> {
         let (comment, errands) = (self.names.table.clone(), self.errands());
         let Some(socket) = self.host.filter() else { return Ok(0) };
@@ -76,7 +76,7 @@ impl Node {
         Ok(count)
     }
 
-    /// One packet for each thing that others' filters must not drop.
+    /// Returns a sample packet for each kind of traffic that other firewalls must not drop.
     fn errands(&self) -> Vec<Errand> {
         let mut all = Vec::new();
         let uplink = || self.around.uplink.clone().map(|uplink| uplink.link);
@@ -125,16 +125,16 @@ impl Node {
         self.around.address.is_some_and(|address| address.is_ipv6())
     }
 
-    /// UDP ports that other nodes have to reach: VXLAN's, and those of encrypted networks while
-    /// there is one.
+    /// Returns the UDP ports that other nodes must reach: VXLAN's, and WireGuard's while there is
+    /// an encrypted network.
     fn open_ports(&self) -> Vec<u16> {
         let Some(own) = self.planner.own() else { return Vec::new() };
         let encrypted = if self.planner.is_tunnelled() { &own.encryption.ports[..] } else { &[] };
         std::iter::once(own.data_path_port).chain(encrypted.iter().copied()).collect()
     }
 
-    /// Takes our rules out of others' chains. One that cannot be taken out stays: it lets pass what
-    /// is not there any more.
+    /// Removes Shoal's rules from other firewalls. A rule that cannot be removed is harmless,
+    /// because the traffic that it allows no longer exists.
     pub(crate) fn leave_firewalls(&mut self) -> io::Result<()> {
         let comment = self.names.table.clone();
         let Some(socket) = self.host.filter() else { return Ok(()) };
@@ -153,7 +153,7 @@ impl Node {
         Ok(())
     }
 
-    /// Describes in words the traffic of ours that chains of others drop, or would drop.
+    /// Describes the traffic of Shoal that other firewalls drop, or would drop.
     pub(crate) fn foreign_drops(&mut self) -> io::Result<Vec<String>> {
         let mut all = self.legacy_drops()?;
         let (comment, errands) = (self.names.table.clone(), self.errands());
@@ -190,7 +190,7 @@ impl Node {
 }
 
 impl Node {
-    /// The same of iptables-legacy, whose chains we do not write to.
+    /// The same for iptables-legacy, whose chains Shoal never changes.
     fn legacy_drops(&mut self) -> io::Result<Vec<String>> {
         let (gateway, ports) = (self.names.gateway.clone(), self.open_ports());
         let over_v6 = self.is_over_v6();
@@ -225,7 +225,7 @@ impl Node {
 }
 
 impl Passes {
-    /// A table of iptables gets rules as iptables writes them.
+    /// In a table that iptables manages, the rule has the form that iptables would write.
     fn rule(&self, family: u8) -> Rule {
         match self {
             Self::From(link) => Rule::new().in_link(link),
@@ -282,7 +282,7 @@ fn dropped_words(table: &str, chain: &str, what: &BTreeSet<Passes>) -> String {
     format!("the firewall chain {chain} of table {table} drops {dropped}: {remedy}")
 }
 
-/// Chains of routers' filters that are not ours, by table.
+/// Groups other firewalls' IP filter chains by table.
 pub(super) fn tables_of(chains: &[BaseChain]) -> Vec<Vec<BaseChain>> {
     let mut tables = BTreeMap::<_, Vec<BaseChain>>::new();
     let is_filter = |chain: &&BaseChain| {
@@ -296,7 +296,7 @@ pub(super) fn tables_of(chains: &[BaseChain]) -> Vec<Vec<BaseChain>> {
     tables.into_values().collect()
 }
 
-/// Those that a table's chains are shown.
+/// Returns the traffic that a table's chains see.
 fn errands_of<'a>(
     table: &'a [BaseChain],
     errands: &'a [Errand],
@@ -310,7 +310,7 @@ fn errands_of<'a>(
     })
 }
 
-/// Sets our rules in one table, and takes out those that are not needed any more.
+/// Adds Shoal's rules to one table, and removes those that are no longer needed.
 fn pass_table(
     socket: &mut NftSocket,
     table: &[BaseChain],
@@ -333,7 +333,8 @@ fn pass_table(
     Ok(count)
 }
 
-/// Sets our rules of one chain after all of the chain's own, but before one that drops everything.
+/// Puts Shoal's rules after all of a chain's own rules, but before a final one that drops
+/// everything.
 fn place(
     socket: &mut NftSocket,
     chain: &ChainName,
@@ -370,13 +371,13 @@ fn place(
     Ok(wanted.len())
 }
 
-/// A table of a daemon of ours, whichever instance.
+/// Returns `true` for a table of any Shoal daemon.
 fn is_daemons(table: &str) -> bool {
     table.starts_with("shoal-")
 }
 
-/// For the administrator: we make it, empty, and never look into it. Its table has the same name.
+/// An empty chain for the administrator, which Shoal never inspects. Its table has the same name.
 const USER_CHAIN: &str = "shoal_user";
 
-/// Its table has its name.
+/// Also the name of its table.
 const FIREWALLD: &str = "firewalld";

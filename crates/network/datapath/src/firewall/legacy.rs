@@ -1,8 +1,6 @@
-//! Rules of iptables-legacy, which nftables does not list.
+//! Reads the filter table of iptables-legacy, which nftables does not list.
 //!
-//! Owns: reading the filter table of that kind, and what its last word is.
-//! Does not know: who made it. Invariant: it is only read: a table that is not there is not made
-//! by asking for it.
+//! The table is never changed, and reading it does not create it if it is missing.
 
 use std::fs;
 use std::io;
@@ -17,7 +15,7 @@ pub(crate) enum Chain {
     Forward,
 }
 
-/// The filter table of one family, as the kernel gives it.
+/// The filter table of one family, as the kernel returns it.
 #[derive(Clone, Debug)]
 pub(crate) struct Legacy {
     family: Family,
@@ -26,13 +24,13 @@ pub(crate) struct Legacy {
     underflows: [usize; HOOKS],
 }
 
-/// One rule, in part.
+/// The parts of one rule that are needed here.
 struct Entry<'a> {
     layout: &'static Layout,
     bytes: &'a [u8],
 }
 
-/// Where things stand in a rule.
+/// The offsets of a rule's fields.
 struct Layout {
     in_link: usize,
     out_link: usize,
@@ -40,12 +38,12 @@ struct Layout {
     /// Of all that is asked without a match.
     asked: usize,
     target: usize,
-    /// First byte of what else is asked.
+    /// The offset of the rule's match extensions.
     matches: usize,
 }
 
 impl Legacy {
-    /// In the namespace of the calling thread; `None`: there is no such table.
+    /// Reads the table of the calling thread's namespace. Returns `None` if there is none.
     pub(crate) fn read(family: Family) -> io::Result<Option<Self>> {
         let file = match family {
             Family::V4 => "/proc/thread-self/net/ip_tables_names",
@@ -75,16 +73,14 @@ impl Legacy {
         }))
     }
 
-    /// `true` if packets that no rule has decided about are dropped: by the policy, or by a rule
-    /// for everything.
+    /// Returns `true` if the chain drops by default, through its policy or a catch-all rule.
     pub(crate) fn drops(&self, chain: Chain) -> bool {
         let policy = self.entry(self.underflows[chain.hook()]);
         policy.is_some_and(|policy| policy.verdict() == Some(DROP))
             || self.rules(chain).any(|rule| rule.refuses_all())
     }
 
-    /// `true` if rules of the chain itself accept everything that comes from a link, and everything
-    /// that goes to it.
+    /// Returns `true` if the chain's own rules accept everything from and to an interface.
     pub(crate) fn passes_link(&self, link: &str) -> bool {
         let named = |name: Option<&[u8]>| name.is_some_and(|name| is_name(name, link));
         let accepts = |entry: &Entry<'_>| entry.verdict() == Some(ACCEPT) && entry.asks_no_more();
@@ -93,12 +89,12 @@ impl Legacy {
         into && out
     }
 
-    /// `true` if a rule of the chain itself accepts UDP datagrams for a port.
+    /// Returns `true` if one of the chain's own rules accepts UDP on a port.
     pub(crate) fn passes_port(&self, port: u16) -> bool {
         self.passes_service(libc::IPPROTO_UDP as u8, port)
     }
 
-    /// The same for a port of any protocol.
+    /// The same for any protocol.
     pub(crate) fn passes_service(&self, protocol: u8, port: u16) -> bool {
         let accepts = |rule: Entry<'_>| {
             rule.verdict() == Some(ACCEPT)
@@ -147,7 +143,7 @@ impl Entry<'_> {
         self.bytes.get(at..)?.first_chunk().map(|bytes| usize::from(u16::from_ne_bytes(*bytes)))
     }
 
-    /// `None` where it is not one: it would have no end.
+    /// Returns `None` for an invalid length, with which the walk would never end.
     fn length(&self) -> Option<usize> {
         self.short(self.layout.target + 2).filter(|length| *length > self.layout.matches)
     }
@@ -156,7 +152,7 @@ impl Entry<'_> {
         self.short(self.layout.target)
     }
 
-    /// Of the standard target, whose name is empty.
+    /// Returns the verdict of the standard target, whose name is empty.
     fn verdict(&self) -> Option<i32> {
         let target = self.bytes.get(self.target()?..)?;
         let verdict = target.get(TARGET_HEAD..)?.first_chunk()?;
@@ -187,7 +183,7 @@ impl Entry<'_> {
         self.short(self.layout.protocol).map(|protocol| protocol as u16)
     }
 
-    /// The destination ports that it is about; `None`: it does not say.
+    /// Returns the destination ports that the rule matches, or `None` if it does not say.
     fn ports(&self) -> Option<(u16, u16)> {
         let matches = self.bytes.get(self.layout.matches..self.target()?)?;
         // Both matches begin with the same fields.
@@ -243,7 +239,7 @@ const V6: Layout =
 
 const HOOKS: usize = 5;
 const NAME: usize = 16;
-/// Of the head of a match or target.
+/// The size of the header of a match or target.
 const TARGET_HEAD: usize = 32;
 const DROP: i32 = -1;
 const ACCEPT: i32 = -2;
@@ -258,7 +254,7 @@ const INFO_SIZE: usize = 80;
 const INFO_BYTES: usize = 84;
 const ENTRIES_AT: usize = 40;
 
-/// Tables of that kind are as large as their makers were patient.
+/// Legacy tables can be very large.
 const ENTRIES_BYTES_MAX: usize = 64 << 20;
 
 #[cfg(test)]
@@ -267,7 +263,7 @@ mod tests {
 
     use super::*;
 
-    /// Gives the chains of the table another last word, and the first chain rules.
+    /// Sets the policy of the table's chains, and adds rules to the first chain.
     fn set_policy(family: Family, verdict: i32) {
         let socket = raw_socket(family).unwrap();
         let mut info = [0; INFO_BYTES];
@@ -334,7 +330,7 @@ mod tests {
         .unwrap();
     }
 
-    /// A table of one rule and the last word, for the forward chain.
+    /// Builds a table whose forward chain has one rule and a policy.
     fn table(family: Family, rule: impl FnOnce(&mut Vec<u8>, &Layout)) -> Legacy {
         let layout = if family == Family::V4 { &V4 } else { &V6 };
         let mut first = vec![0; layout.matches];

@@ -1,8 +1,7 @@
-//! The tables of our namespaces: their constant parts.
+//! Defines the constant parts of Shoal's nftables tables, one for each kind of namespace.
 //!
-//! Owns: the rules of each kind of namespace.
-//! Does not know: netlink; which elements there are.
-//! Invariant: everything that changes with the cluster is an element of a set or map.
+//! Everything that changes with the cluster is an element of a set or map, so the rules themselves
+//! stay the same.
 
 mod bridge;
 pub(crate) mod host;
@@ -17,10 +16,10 @@ use crate::kernel::nft::kind;
 pub(crate) use crate::kernel::nft::table::Set;
 use crate::kernel::nft::table::{Chain, Holds, class_chain};
 
-/// Of everything in namespaces of our own.
+/// The name of the table in each of Shoal's own namespaces.
 pub(crate) const OWN_TABLE: &str = "shoal";
 
-/// One chain for each class: it picks a slot and goes where the slot leads.
+/// Builds one chain per size class, which picks a slot and continues where it leads.
 fn class_chains(rule: impl Fn(Family, u32) -> Rule) -> Vec<Chain> {
     let chain = |class: &u32| {
         let rules = Family::ALL.into_iter().map(|family| rule(family, *class)).collect();
@@ -49,7 +48,7 @@ fn classes(name: &'static str, parts: &[(u32, u32)]) -> Set {
     set(name, parts, Holds::Classes)
 }
 
-/// Parts are type and bytes.
+/// Each part is a type and a length.
 fn bytes(name: &'static str, parts: &[(u32, u32)], data: &[(u32, u32)]) -> Set {
     let (data_type, length) = joined(data);
     set(name, parts, Holds::Bytes { data_type, bytes: length })
@@ -82,7 +81,7 @@ const PORT_PART: (u32, u32) = (kind::PORT, 2);
 const NUMBER_PART: (u32, u32) = (kind::NUMBER, 4);
 const LINK_PART: (u32, u32) = (kind::LINK, 16);
 
-/// The set of one family.
+/// Picks the set of one address family.
 fn of(family: Family, v4: &'static str, v6: &'static str) -> &'static str {
     match family {
         Family::V4 => v4,

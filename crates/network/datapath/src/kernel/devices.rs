@@ -1,9 +1,8 @@
-//! Links of the kinds that networks of one node are made of.
+//! Builds the netlink messages for the devices of local networks: bridges and their ports, macvlan,
+//! ipvlan, VLAN and dummy.
 //!
-//! Owns: the messages that make them: bridges and their ports, macvlan, ipvlan, VLANs, dummies.
-//! Does not know: which networks there are.
-//! Invariant: a link in the host's namespace that we made says so, and no other does, so that
-//! nobody else's is removed.
+//! Every link that Shoal creates on the host is marked with an alias, so that no other link is ever
+//! removed.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 
@@ -13,7 +12,7 @@ use types::{LocalNetwork, NetworkDriver};
 use crate::kernel::netlink::{CREATE, EXCLUSIVE, Message};
 use crate::kernel::route::{self, link_header};
 
-/// A link in the host's namespace that other links are ports or parts of.
+/// A link on the host that other links are ports or children of.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Device {
     Bridge(Hardware),
@@ -39,17 +38,17 @@ pub(crate) fn add_device(name: &str, device: Device) -> Message {
     })
 }
 
-/// Says whose a link is; kernels do not take that when it is made.
+/// Marks a link as Shoal's. The kernel ignores an alias in the message that creates the link.
 pub(crate) fn own(link: u32, alias: &str) -> Message {
     Message::new(libc::RTM_NEWLINK, 0, &link_header(link, 0)).text(libc::IFLA_IFALIAS, alias)
 }
 
-/// A link that is down gets another name.
+/// Renames a link that is down.
 pub(crate) fn rename(link: u32, name: &str) -> Message {
     Message::new(libc::RTM_NEWLINK, 0, &link_header(link, 0)).text(libc::IFLA_IFNAME, name)
 }
 
-/// The same for one that is up, which kernels before 6.2 refuse.
+/// Renames a link that is up, which kernels before 6.2 reject.
 pub(crate) fn rename_up(link: u32, name: &str) -> [Message; 2] {
     [route::set_down(link), route::set_up(link).text(libc::IFLA_IFNAME, name)]
 }
@@ -59,8 +58,8 @@ pub(crate) fn plug(link: u32, bridge: u32) -> Message {
     Message::new(libc::RTM_NEWLINK, 0, &link_header(link, 0)).number(libc::IFLA_MASTER, bridge)
 }
 
-/// Builds the message that isolates a port of a bridge, or ends that. An isolated port reaches only
-/// ports that are not isolated.
+/// Turns the isolation of a bridge port on or off. An isolated port reaches only ports that are not
+/// isolated.
 pub(crate) fn isolate(link: u32, isolated: bool) -> Message {
     let message = Message::new(libc::RTM_NEWLINK, 0, &link_header(link, 0));
     message.nested(libc::IFLA_LINKINFO, |info| {
@@ -69,20 +68,20 @@ pub(crate) fn isolate(link: u32, isolated: bool) -> Message {
     })
 }
 
-/// A part of a link of the host, in a namespace of a container's.
+/// A macvlan or ipvlan child of a host's link, in a container's namespace.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Part<'a> {
     pub(crate) name: &'a str,
     pub(crate) parent: u32,
-    /// Zero: the kernel's choice.
+    /// If it is zero, the kernel chooses.
     pub(crate) hardware: Hardware,
-    /// Zero: the parent's.
+    /// If it is zero, the parent's MTU applies.
     pub(crate) mtu: u32,
-    /// `None`: where the request is made.
+    /// `None` means the namespace of the request.
     pub(crate) namespace: Option<&'a OwnedFd>,
 }
 
-/// Makes such a part, in the mode of the network.
+/// Creates a child link in the network's mode.
 pub(crate) fn add_part(network: &LocalNetwork, part: &Part<'_>) -> Message {
     let mut message =
         new_link().text(libc::IFLA_IFNAME, part.name).number(libc::IFLA_LINK, part.parent);
@@ -106,7 +105,7 @@ pub(crate) fn add_part(network: &LocalNetwork, part: &Part<'_>) -> Message {
     })
 }
 
-/// Its containers have hardware addresses of their own on the parent's network.
+/// Returns `true` if the network's containers have their own MAC addresses on the parent's network.
 pub(crate) fn has_own_hardware(network: &LocalNetwork) -> bool {
     match network.spec.driver {
         NetworkDriver::Bridge => true,

@@ -1,9 +1,8 @@
-//! Next hops that very many routes share.
+//! Manages kernel nexthop objects, which many routes can share.
 //!
-//! Owns: their objects in the kernel, which spare it to look at the same hop with each route.
-//! Does not know: who is behind a hop.
-//! Invariant: a route by such an object is listed, compared and removed as any other one; where
-//! there is no such object, routes name link and hop themselves.
+//! They save the kernel from validating the same next hop for every route. A route that uses one is
+//! listed, compared and removed like any other. Without nexthop objects, routes name their link and
+//! gateway directly.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,19 +13,19 @@ use crate::kernel::route::{
     PROTOCOL, RTNH_F_ONLINK, RouteSocket, family_of, number, octets, parse_ip,
 };
 
-/// The objects by link and address.
+/// The nexthop objects, by link and address.
 #[derive(Debug, Default)]
 pub(crate) struct Hops(BTreeMap<(u32, IpAddr), u32>);
 
 impl Hops {
-    /// Fewer do not pay for the object.
+    /// An object is not worth it for fewer routes.
     pub(crate) const ROUTES_MIN: usize = 64;
 
     pub(crate) fn of(&self, link: u32, via: IpAddr) -> Option<u32> {
         self.0.get(&(link, via)).copied()
     }
 
-    /// Makes those by which `least` of these routes go or more.
+    /// Creates an object for each next hop that at least `least` of these routes use.
     pub(crate) fn prepare(
         &mut self,
         socket: &mut RouteSocket,
@@ -56,7 +55,8 @@ impl Hops {
     }
 }
 
-/// Our namespaces have one link by whose addresses others are reached; of those each node has one.
+/// Each of Shoal's namespaces reaches other nodes over a single link, with one address per node, so
+/// the address determines the ID.
 fn id_of(via: IpAddr) -> u32 {
     let bits = match via {
         IpAddr::V4(via) => via.to_bits(),

@@ -1,8 +1,7 @@
-//! What the data path needs of the kernel.
+//! Checks that the kernel has the features that the data path needs.
 //!
-//! Owns: trying each part of it in a namespace that ends with the trial, and its name for people.
-//! Does not know: what is done without it.
-//! Invariant: nothing of the host is touched, but for modules that the kernel loads.
+//! Each feature is tried in a temporary namespace. The only effect on the host is that the kernel
+//! may load modules.
 
 use std::io;
 
@@ -18,8 +17,8 @@ use crate::namespace::pair::{PairEnd, add_pair};
 use crate::namespace::persistent::{in_new, own_namespace};
 use crate::namespace::space::{Kind, Space};
 
-/// Parts that this kernel does not have, with the modules that they are usually in, and why they
-/// are missed. Blocks for some milliseconds.
+/// Returns the features that this kernel lacks, each with its usual module and the error. Blocks
+/// for a few milliseconds.
 #[must_use]
 pub fn lacking() -> Vec<String> {
     let tried = in_new(|| {
@@ -48,10 +47,10 @@ fn try_rule((kind, number, rule): BaseChain) -> io::Result<()> {
     NftSocket::open()?.install(&table, &[]).map(drop)
 }
 
-/// Kind and hook of a chain, and the rule in it.
+/// A chain's type and hook, and its rule.
 type BaseChain = (&'static str, u32, Rule);
 
-/// Kernel feature to check: its name, its module, and how it is tried.
+/// A feature's name, its module, and how to try it.
 type Part<T> = (&'static str, &'static str, T);
 
 type Trial = fn() -> io::Result<()>;

@@ -1,20 +1,18 @@
-//! Netlink without a library: messages, attributes, requests and dumps.
+//! A minimal blocking netlink client: messages, attributes, requests and dumps.
 //!
-//! Owns: the bytes of netlink and one blocking socket.
-//! Does not know: what links, routes or tables are.
-//! Invariant: a socket belongs to the network namespace of the thread that opened it, for ever.
+//! A socket always belongs to the network namespace of the thread that opened it.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
-/// A request under construction. Numbers are in the machine's order unless said otherwise.
+/// A request that is being built. Numbers are in native byte order unless stated otherwise.
 #[derive(Clone, Debug)]
 pub(crate) struct Message {
     bytes: Vec<u8>,
 }
 
 impl Message {
-    /// `header` is the family's fixed part (`ifinfomsg` and the like).
+    /// `header` is the family's fixed header, such as `ifinfomsg`.
     pub(crate) fn new(kind: u16, flags: u16, header: &[u8]) -> Self {
         let mut bytes = Vec::with_capacity(ROOM_BYTES);
         bytes.resize(HEADER_BYTES, 0);
@@ -25,7 +23,7 @@ impl Message {
         message
     }
 
-    /// Attributes without a message around them, to be put into one with [`Message::raw`].
+    /// Starts a list of attributes without a header, to be added with [`Message::raw`].
     pub(crate) fn fragment() -> Self {
         Self { bytes: Vec::new() }
     }
@@ -40,7 +38,7 @@ impl Message {
         self
     }
 
-    /// Has room for so many bytes more.
+    /// Reserves space for this many more bytes.
     pub(crate) fn room(mut self, bytes: usize) -> Self {
         self.bytes.reserve(bytes);
         self
@@ -57,12 +55,12 @@ impl Message {
         self.bytes(kind, &value.to_ne_bytes())
     }
 
-    /// Big-endian, as nftables wants them.
+    /// Adds a big-endian number, as nftables expects.
     pub(crate) fn number_be(self, kind: u16, value: u32) -> Self {
         self.bytes(kind, &value.to_be_bytes())
     }
 
-    /// Attributes inside an attribute.
+    /// Adds nested attributes.
     pub(crate) fn nested(mut self, kind: u16, fill: impl FnOnce(Self) -> Self) -> Self {
         self.pad();
         let start = self.bytes.len();
@@ -73,7 +71,7 @@ impl Message {
         filled
     }
 
-    /// A fixed structure in the middle of attributes.
+    /// Adds a fixed structure between attributes.
     pub(crate) fn raw(mut self, bytes: &[u8]) -> Self {
         self.pad_and_push(bytes);
         self
@@ -114,10 +112,10 @@ impl Message {
     }
 }
 
-/// One message of an answer, without its header.
+/// One message of a response, without its header.
 pub(crate) type Answer = Vec<u8>;
 
-/// A socket in the namespace in which it was opened.
+/// A netlink socket in the namespace in which it was opened.
 #[derive(Debug)]
 pub(crate) struct Socket {
     fd: OwnedFd,
@@ -125,13 +123,13 @@ pub(crate) struct Socket {
     buffer: Vec<u8>,
 }
 
-/// Answers and errors that one netlink packet got.
+/// The responses and errors for one netlink packet.
 #[derive(Debug, Default)]
 struct Outcome {
     answers: Vec<Answer>,
     /// By sequence number.
     errors: Vec<(u32, io::Error)>,
-    /// A dump that something changed under.
+    /// The dump was interrupted by a concurrent change.
     interrupted: bool,
 }
 
@@ -160,7 +158,7 @@ impl Socket {
         Ok(Self { fd, sequence: 0, buffer: vec![0; RECEIVE_BYTES] })
     }
 
-    /// A socket that is told of changes; `groups` are numbers of multicast groups.
+    /// Opens a socket that receives the notifications of these multicast groups.
     pub(crate) fn listen(protocol: libc::c_int, groups: &[libc::c_int]) -> io::Result<Self> {
         let socket = Self::open(protocol)?;
         // That anything was said is enough; what is not taken would stand in the kernel's memory.
@@ -195,7 +193,7 @@ impl Socket {
         groups.iter().try_for_each(|group| set_option(&self.fd, libc::SOL_NETLINK, how, group))
     }
 
-    /// `true` if any message has come since the last call; never waits. Lost messages count.
+    /// Returns `true` if any message has arrived or was lost since the last call. It never blocks.
     pub(crate) fn heard(&mut self) -> bool {
         let mut heard = false;
         loop {
@@ -213,7 +211,7 @@ impl Socket {
         self.batch(vec![message])
     }
 
-    /// Sends requests as one packet; the first error of any of them is the result.
+    /// Sends requests in one packet, and returns the first error.
     pub(crate) fn batch(&mut self, messages: Vec<Message>) -> io::Result<()> {
         match self.batch_each(messages)?.into_iter().next() {
             Some((_, error)) => Err(error),
@@ -221,7 +219,7 @@ impl Socket {
         }
     }
 
-    /// Sends requests as one packet; answers what failed, by position.
+    /// Sends requests in one packet, and returns the errors by position.
     pub(crate) fn batch_each(
         &mut self,
         messages: Vec<Message>,
@@ -229,8 +227,8 @@ impl Socket {
         self.transact(messages, None)
     }
 
-    /// Sends a transaction as one packet: `begin`, the requests, `end`. Asked for an
-    /// acknowledgement is the last request: that of `end` itself comes from Linux 6.10 on only.
+    /// Sends `begin`, the requests and `end` in one packet. The acknowledgement is requested for
+    /// the last request, because `end` itself is acknowledged only from Linux 6.10 on.
     pub(crate) fn transaction(
         &mut self,
         begin: Message,
@@ -269,7 +267,7 @@ impl Socket {
         Ok(errors.map(|(number, error)| ((number.saturating_sub(first)) as usize, error)).collect())
     }
 
-    /// All answers to a request with the dump flag.
+    /// Returns all responses to a dump request.
     pub(crate) fn dump(&mut self, message: Message) -> io::Result<Vec<Answer>> {
         for _ in 0..DUMP_ATTEMPTS {
             let outcome = self.exchange(with_flags(message.clone(), DUMP))?;
@@ -283,7 +281,7 @@ impl Socket {
         Err(io::Error::other("it changes faster than it can be listed"))
     }
 
-    /// The one answer to a request.
+    /// Returns the single response to a request.
     pub(crate) fn ask(&mut self, message: Message) -> io::Result<Answer> {
         let outcome = self.exchange(with_flags(message, ACKNOWLEDGE))?;
         match outcome.errors.into_iter().next() {
@@ -324,9 +322,9 @@ impl Socket {
         if count < 0 { Err(io::Error::last_os_error()) } else { Ok(count as usize) }
     }
 
-    /// Answers up to the end of a dump or the acknowledgement of the request `awaited`. After an
-    /// error whatever has been answered is taken: the kernel answers before `send` returns, and
-    /// what fails as a whole has no last acknowledgement.
+    /// Reads up to the end of a dump, or the acknowledgement of request `awaited`. After an error
+    /// it takes only what is already queued: the kernel responds before `send` returns, and a batch
+    /// that fails as a whole gets no final acknowledgement.
     fn collect(&mut self, awaited: u32) -> io::Result<Outcome> {
         let mut outcome = Outcome::default();
         loop {
@@ -366,7 +364,7 @@ impl Socket {
     }
 }
 
-/// The kernel's words to an error are for those who look for its cause.
+/// Adds the kernel's extended error message, to help with debugging.
 fn explained(code: i32, payload: &[u8]) -> io::Error {
     // The number, and the header of the request.
     let words = payload.get(20..).and_then(|rest| attribute(rest, ERROR_WORDS));
@@ -377,7 +375,7 @@ fn explained(code: i32, payload: &[u8]) -> io::Error {
     io::Error::from_raw_os_error(code)
 }
 
-/// Attributes of `bytes`: kind without its flags, and value.
+/// Iterates over the attributes in `bytes`, as their type without flags and their value.
 pub(crate) fn attributes(mut bytes: &[u8]) -> Vec<(u16, &[u8])> {
     let mut all = Vec::new();
     while let Some(head) = bytes.first_chunk::<4>() {
@@ -390,7 +388,7 @@ pub(crate) fn attributes(mut bytes: &[u8]) -> Vec<(u16, &[u8])> {
     all
 }
 
-/// The value of the first attribute of that kind.
+/// Returns the value of the first attribute of this type.
 pub(crate) fn attribute(bytes: &[u8], kind: u16) -> Option<&[u8]> {
     attributes(bytes).into_iter().find(|(found, _)| *found == kind).map(|(_, value)| value)
 }
@@ -441,7 +439,7 @@ const DONE: u16 = 3;
 const NESTED: u16 = 0x8000;
 const BYTE_ORDER: u16 = 0x4000;
 const HEADER_BYTES: usize = 16;
-/// A route takes as much, and most other requests do.
+/// Enough for a route, and for most other requests.
 const ROOM_BYTES: usize = 96;
 const NETLINK_CAP_ACK: libc::c_int = 10;
 const NETLINK_EXT_ACK: libc::c_int = 11;
@@ -449,21 +447,21 @@ const NETLINK_GET_STRICT_CHK: libc::c_int = 12;
 const DUMP_INTERRUPTED: u16 = 0x10;
 const ERROR_WORDS: u16 = 1;
 
-/// Of each direction; a load of ten thousand services is a few megabytes.
+/// For each direction. Loading ten thousand services takes a few megabytes.
 const BUFFER_BYTES: libc::c_int = 32 << 20;
 
-/// Listing again helps when somebody else changed something meanwhile.
+/// A dump that a concurrent change interrupted is repeated.
 const DUMP_ATTEMPTS: u32 = 8;
 
-/// The kernel takes its least for it.
+/// The kernel rounds this up to its minimum.
 const HEARD_BYTES: libc::c_int = 1;
-/// The kernel answers at once; this is for a kernel in trouble.
+/// The kernel normally responds at once.
 const ANSWER_LIMIT_SECONDS: libc::time_t = 10;
 
 /// As large as any packet that the kernel builds for a dump.
 const RECEIVE_BYTES: usize = 32 * 1024;
 
-/// Full routing tables have a million routes; nothing of ours is dumped from such a table whole.
+/// A full routing table has a million routes, but Shoal never dumps such a table completely.
 const ANSWERS_MAX: usize = 2_000_000;
 
 #[cfg(test)]

@@ -1,8 +1,6 @@
-//! nftables without a library: tables, rules, elements.
+//! A minimal nftables client for tables, rules and set elements.
 //!
-//! Owns: everything of nftables that is not special to one of our tables.
-//! Does not know: which tables there are.
-//! Invariant: only `foreign` writes to tables of others.
+//! Only the `foreign` module writes to tables that Shoal does not own.
 
 pub(crate) mod expression;
 pub(crate) mod foreign;
@@ -10,7 +8,7 @@ pub(crate) mod packet;
 pub(crate) mod table;
 pub(crate) mod walk;
 
-/// Of both families.
+/// The family for both IPv4 and IPv6.
 pub(crate) const INET: u8 = 1;
 pub(crate) const V4_ONLY: u8 = 2;
 pub(crate) const V6_ONLY: u8 = 10;
@@ -22,12 +20,12 @@ pub(crate) mod hook {
     pub(crate) const FORWARD: u32 = 2;
     pub(crate) const OUTPUT: u32 = 3;
     pub(crate) const POSTROUTING: u32 = 4;
-    /// Of a link.
+    /// The egress hook of a device.
     pub(crate) const EGRESS: u32 = 1;
 }
 
 pub(crate) mod priority {
-    /// Before anybody decides what is tracked.
+    /// A priority before any decision on connection tracking.
     pub(crate) const FIRST: i32 = -310;
     pub(crate) const RAW: i32 = -300;
     pub(crate) const MANGLE: i32 = -150;
@@ -42,11 +40,11 @@ pub(crate) mod kind {
     pub(crate) const V6: u32 = 8;
     pub(crate) const PROTOCOL: u32 = 12;
     pub(crate) const PORT: u32 = 13;
-    /// Four bytes in the machine's order.
+    /// Four bytes in native byte order.
     pub(crate) const NUMBER: u32 = 19;
     pub(crate) const LINK: u32 = 41;
 
-    /// Of a key of several parts.
+    /// Returns the type of a concatenated key.
     pub(crate) fn joined(parts: &[u32]) -> u32 {
         parts.iter().fold(0, |all, part| all << 6 | part)
     }

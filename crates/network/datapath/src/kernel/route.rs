@@ -1,8 +1,7 @@
-//! Links, addresses, routes, neighbours and forwarding entries, of both families.
+//! Builds and parses rtnetlink messages for links, addresses, routes, neighbours and VXLAN
+//! forwarding entries.
 //!
-//! Owns: the messages for those kinds of them that a data path needs, and reading them back.
-//! Does not know: which containers or networks there are.
-//! Invariant: making what is there, and removing what is not, is no error.
+//! Creating something that exists, or removing something that does not, is not an error.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -18,24 +17,24 @@ use crate::kernel::netlink::{Answer, CREATE, EXCLUSIVE, Message, REPLACE, Socket
 pub(crate) struct Link {
     pub(crate) index: u32,
     pub(crate) name: String,
-    /// Free text that we set; empty when there is none.
+    /// Free text that Shoal sets. It is empty if there is none.
     pub(crate) alias: String,
     pub(crate) up: bool,
     pub(crate) mtu: u32,
     pub(crate) hardware: Hardware,
-    /// The bridge that it is a port of; zero: none.
+    /// The bridge that it is a port of, or zero.
     pub(crate) master: u32,
-    /// `veth`, `bridge`…; empty for what is no such device.
+    /// For example `veth` or `bridge`. It is empty for a physical device.
     pub(crate) kind: String,
     pub(crate) vxlan: Option<Vxlan>,
     /// The namespace that its packets come from and go to, by the number that the kernel has for
     /// it in the namespace of the link; `None`: the link's own.
     pub(crate) underlay: Option<i32>,
-    /// How many packets may wait.
+    /// The length of its transmit queue.
     pub(crate) queue: u32,
 }
 
-/// Parameters that a VXLAN device was made with.
+/// The parameters of a VXLAN device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Vxlan {
     pub(crate) vni: u32,
@@ -50,7 +49,7 @@ pub(crate) struct Route {
     pub(crate) net: IpNet,
     pub(crate) kind: u8,
     pub(crate) protocol: u8,
-    /// Zero: none.
+    /// Zero if there is none.
     pub(crate) link: u32,
     pub(crate) via: Option<IpAddr>,
     pub(crate) source: Option<IpAddr>,
@@ -65,7 +64,7 @@ pub(crate) struct Neighbour {
     pub(crate) hardware: Hardware,
 }
 
-/// Routing messages in one network namespace.
+/// An rtnetlink socket in one network namespace.
 #[derive(Debug)]
 pub(crate) struct RouteSocket(pub(crate) Socket);
 
@@ -79,7 +78,7 @@ impl RouteSocket {
         Ok(answers.iter().filter_map(|answer| parse_link(answer)).collect())
     }
 
-    /// Number of a link; `None`: it is not there.
+    /// Returns a link's index, or `None` if it does not exist.
     pub(crate) fn index_of(&mut self, name: &str) -> io::Result<Option<u32>> {
         match self.0.ask(get_links().text(libc::IFLA_IFNAME, name)) {
             Ok(answer) => Ok(number(answer.get(4..8))),
@@ -94,14 +93,14 @@ impl RouteSocket {
         Ok(answers.iter().filter_map(|answer| parse_address(answer)).collect())
     }
 
-    /// Routes of all tables of one family, also those to local addresses.
+    /// Lists the routes of all tables for one family, including local ones.
     pub(crate) fn routes(&mut self, family: u8) -> io::Result<Vec<Route>> {
         let header = route_header(family, 0, 0, 0, 0);
         let answers = self.0.dump(Message::new(libc::RTM_GETROUTE, 0, &header))?;
         Ok(answers.iter().filter_map(|answer| parse_route(answer)).collect())
     }
 
-    /// `true` if packets to that address are for this namespace.
+    /// Returns `true` if the address belongs to this namespace.
     pub(crate) fn is_local(&mut self, address: IpAddr) -> io::Result<bool> {
         let octets = octets(address);
         let header = route_header(family_of(address), octets.len() as u8 * 8, 0, 0, 0);
@@ -132,14 +131,14 @@ impl RouteSocket {
         Ok(entries.filter(|(index, ..)| *index == link).map(|(_, h, a)| (h, a)).collect())
     }
 
-    /// Masks of marks that rules of one family lead to tables, as (mark, mask, table).
+    /// Lists the routing rules that match on marks, as (mark, mask, table).
     pub(crate) fn rules(&mut self, family: u8) -> io::Result<Vec<(u32, u32, u32)>> {
         let header = rule_header(family, 0);
         let answers = self.0.dump(Message::new(libc::RTM_GETRULE, 0, &header))?;
         Ok(answers.iter().filter_map(|answer| parse_rule(answer)).collect())
     }
 
-    /// The number that this namespace has for another one; `None`: it has none.
+    /// Returns this namespace's ID for another one, if it has assigned one.
     pub(crate) fn number_of(&mut self, namespace: &OwnedFd) -> io::Result<Option<i32>> {
         let message = Message::new(libc::RTM_GETNSID, 0, &[0; 4]);
         let answer = self.0.ask(message.number(NETNSA_FD, namespace.as_raw_fd() as u32))?;
@@ -155,7 +154,7 @@ impl RouteSocket {
         self.0.request(message)
     }
 
-    /// Carries out all; errors of those in `benign` are none. The first other one is the result.
+    /// Sends all messages, and returns the first error that is not in `benign`.
     pub(crate) fn batch(&mut self, messages: Vec<Message>, benign: &[i32]) -> io::Result<()> {
         let mut messages = messages;
         let mut result = Ok(());
@@ -172,8 +171,8 @@ impl RouteSocket {
         result
     }
 
-    /// Removes many in about the time of one. The links are moved into `group`, which nobody else
-    /// uses, and that is removed as a whole.
+    /// Deletes many links in about the time of one, by moving them into the otherwise unused
+    /// `group` and deleting that.
     pub(crate) fn delete_links(&mut self, links: &[u32], group: u32) -> io::Result<()> {
         if let [link] = links {
             return self.batch(vec![delete_link(*link)], ABSENT);
@@ -190,13 +189,13 @@ impl RouteSocket {
     }
 }
 
-/// Of all links, without what they have counted, which is most of an answer.
+/// Requests all links without their statistics, which are most of a response.
 fn get_links() -> Message {
     let message = Message::new(libc::RTM_GETLINK, 0, &link_header(0, 0));
     message.number(libc::IFLA_EXT_MASK, WITHOUT_COUNTS)
 }
 
-/// A device in another namespace than where the request is made.
+/// A device to create in a namespace other than that of the request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Elsewhere<'a> {
     pub(crate) name: &'a str,
@@ -213,8 +212,8 @@ impl Elsewhere<'_> {
     }
 }
 
-/// Makes a VXLAN device whose socket stays where the request is made. Without `sums` packets have
-/// no checksums of their own outside.
+/// Creates a VXLAN device whose socket stays in the namespace of the request. Without `sums`,
+/// packets have no outer UDP checksum.
 pub(crate) fn add_vxlan(
     device: &Elsewhere<'_>,
     vxlan: &Vxlan,
@@ -237,14 +236,14 @@ pub(crate) fn add_vxlan(
     })
 }
 
-/// Sets alias and size, and brings the link up.
+/// Sets the alias and the MTU, and brings the link up.
 pub(crate) fn dress(link: u32, alias: &str, mtu: u32) -> Message {
     Message::new(libc::RTM_NEWLINK, 0, &link_header(link, libc::IFF_UP as u32))
         .text(libc::IFLA_IFALIAS, alias)
         .number(libc::IFLA_MTU, mtu)
 }
 
-/// How many packets may wait to be sent.
+/// Sets the length of the transmit queue.
 pub(crate) fn set_queue(link: u32, packets: u32) -> Message {
     let message = Message::new(libc::RTM_NEWLINK, 0, &link_header(link, 0));
     message.number(libc::IFLA_TXQLEN, packets)
@@ -260,7 +259,7 @@ pub(crate) fn set_down(link: u32) -> Message {
     Message::new(libc::RTM_NEWLINK, 0, &header)
 }
 
-/// No address of the kernel's own making, and packets only from where they may come from.
+/// Turns off automatic IPv6 addresses, and sets reverse path filtering.
 pub(crate) fn quiet(link: u32, strict_source: bool) -> Message {
     let message = Message::new(libc::RTM_NEWLINK, 0, &link_header(link, 0));
     message.nested(libc::IFLA_AF_SPEC, |families| {
@@ -276,7 +275,7 @@ pub(crate) fn delete_link(link: u32) -> Message {
     Message::new(libc::RTM_DELLINK, 0, &link_header(link, 0))
 }
 
-/// Adds an address without a route of its own when the prefix says more than itself.
+/// Adds an address without a route to its prefix.
 pub(crate) fn add_address(link: u32, net: IpNet) -> Message {
     let message = address_message(libc::RTM_NEWADDR, CREATE | REPLACE, link, net, true);
     match net.addr().is_ipv4() && net.prefix_len() < 31 {
@@ -285,7 +284,7 @@ pub(crate) fn add_address(link: u32, net: IpNet) -> Message {
     }
 }
 
-/// Adds an address with the route of its prefix.
+/// Adds an address together with the route to its prefix.
 pub(crate) fn add_connected_address(link: u32, net: IpNet) -> Message {
     address_message(libc::RTM_NEWADDR, CREATE | REPLACE, link, net, false)
 }
@@ -310,13 +309,13 @@ fn address_message(kind: u16, flags: u16, link: u32, net: IpNet, alone: bool) ->
         .number(libc::IFA_FLAGS, marks)
 }
 
-/// Target of a route, as one route message gives it.
+/// The target of a route, as it appears in a message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RouteTo {
     /// `None`: unreachable.
     pub(crate) link: Option<u32>,
     pub(crate) via: Option<IpAddr>,
-    /// The object that stands for link and next hop.
+    /// The nexthop object that stands for the link and the gateway.
     pub(crate) hop: Option<u32>,
     pub(crate) source: Option<IpAddr>,
     pub(crate) mtu: u32,
@@ -364,7 +363,7 @@ pub(crate) fn delete_route(table: u32, net: IpNet) -> Message {
         .number(libc::RTA_TABLE, table)
 }
 
-/// `address` has this hardware address, for ever: nobody is asked.
+/// Adds a permanent neighbour entry, so that the address is never resolved.
 pub(crate) fn add_neighbour(link: u32, address: IpAddr, hardware: Hardware) -> Message {
     let header = neighbour_header(family_of(address), link, libc::NUD_PERMANENT, 0);
     Message::new(libc::RTM_NEWNEIGH, CREATE | REPLACE, &header)
@@ -390,7 +389,7 @@ pub(crate) fn delete_forwarding(link: u32, hardware: Hardware) -> Message {
     Message::new(libc::RTM_DELNEIGH, 0, &header).bytes(libc::NDA_LLADDR, &hardware)
 }
 
-/// Packets whose mark matches are routed by a table of their own.
+/// Adds a rule that routes packets with a matching mark by another table.
 pub(crate) fn add_rule(family: u8, mark: u32, mask: u32, table: u32) -> Message {
     let header = rule_header(family, FR_ACT_TO_TABLE);
     Message::new(libc::RTM_NEWRULE, CREATE | EXCLUSIVE, &header)
@@ -550,20 +549,20 @@ pub(crate) fn family_of(address: IpAddr) -> u8 {
 pub(crate) const V4: u8 = libc::AF_INET as u8;
 pub(crate) const V6: u8 = libc::AF_INET6 as u8;
 
-/// Everything of ours in a namespace says that it was set by an administrator.
+/// Shoal's routes are marked as static, like those of an administrator.
 pub(crate) const PROTOCOL: u8 = libc::RTPROT_STATIC;
 
-/// Removing what is not there is no error.
+/// The errors for removing something that does not exist.
 pub(crate) const ABSENT: &[i32] =
     &[libc::ENODEV, libc::ESRCH, libc::ENOENT, libc::EADDRNOTAVAIL, libc::EINVAL];
 
-/// No way leads to an address.
+/// The errors for an address that has no route.
 const UNROUTED: &[i32] = &[libc::ENETUNREACH, libc::EHOSTUNREACH, libc::EACCES];
 
-/// Making what is there is no error.
+/// The errors for creating something that already exists.
 pub(crate) const PRESENT: &[i32] = &[libc::EEXIST];
 
-/// A packet stays far below the send buffer.
+/// Keeps a packet far below the size of the send buffer.
 const MESSAGES_PER_PACKET: usize = 10_000;
 
 const SCOPE_ANY: u8 = libc::RT_SCOPE_NOWHERE;
@@ -593,5 +592,5 @@ const FRA_FWMARK: u16 = 10;
 pub(crate) const FRA_TABLE: u16 = 15;
 const FRA_FWMASK: u16 = 16;
 
-/// Before the main table's.
+/// Comes before the rule for the main table.
 const RULE_PRIORITY: u32 = 100;

@@ -1,8 +1,6 @@
-//! Connections that the programs of a namespace were asked for, as their own sockets say.
+//! Counts the open inbound TCP connections of a namespace, using sock_diag(7).
 //!
-//! Owns: the messages that list sockets, sock_diag(7), and which of them are open.
-//! Does not know: whose the namespace is; what is tracked elsewhere.
-//! Invariant: what a program itself opened to others does not count.
+//! Connections that the namespace's processes opened themselves do not count.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,23 +9,23 @@ use std::net::IpAddr;
 use crate::kernel::netlink::{Message, Socket, attribute};
 use crate::kernel::route::{V4, V6, parse_ip};
 
-/// A TCP socket, or what will be one.
+/// A TCP socket, or a connection request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Entry {
-    /// As the kernel numbers them.
+    /// The kernel's number for the TCP state.
     state: u8,
     local: IpAddr,
     port: u16,
-    /// Some program has it.
+    /// A process has it open.
     owned: bool,
-    /// Bytes that are not sent, or not acknowledged.
+    /// The bytes that are unsent or unacknowledged.
     unsent: u32,
-    /// Milliseconds without a packet.
+    /// The time since the last packet.
     silent: u32,
 }
 
 impl Entry {
-    /// Somebody may still send on it, or waits for what was sent.
+    /// Returns `true` if either side may still send, or sent data is outstanding.
     fn is_open(&self) -> bool {
         match self.state {
             LISTEN => false,
@@ -39,8 +37,8 @@ impl Entry {
     }
 }
 
-/// Open connections to the addresses, at ports where somebody listens, in the namespace of the
-/// calling thread.
+/// Counts the open connections to these addresses on listening ports, in the calling thread's
+/// namespace.
 pub(crate) fn open_to(addresses: &BTreeSet<IpAddr>) -> io::Result<usize> {
     let mut socket = Socket::open(libc::NETLINK_SOCK_DIAG)?;
     let mut all = Vec::new();
@@ -60,7 +58,7 @@ fn open_among(all: &[Entry], addresses: &BTreeSet<IpAddr>) -> usize {
     all.iter().filter(is_one).count()
 }
 
-/// `struct inet_diag_req_v2`: all sockets in one of the states.
+/// Builds a `struct inet_diag_req_v2` for all sockets in the relevant states.
 fn request(family: u8) -> [u8; 56] {
     let mut bytes = [0; 56];
     bytes[..3].copy_from_slice(&[family, libc::IPPROTO_TCP as u8, WITH_INFO]);
@@ -68,7 +66,7 @@ fn request(family: u8) -> [u8; 56] {
     bytes
 }
 
-/// `struct inet_diag_msg`, and `struct tcp_info` after it.
+/// Parses a `struct inet_diag_msg`, and the `struct tcp_info` after it.
 fn parse(answer: &[u8]) -> Option<Entry> {
     let (family, state) = (*answer.first()?, *answer.get(1)?);
     let address = answer.get(8..24)?;
@@ -114,7 +112,7 @@ const STATES: u32 = 1 << ESTABLISHED
     | 1 << LISTEN
     | 1 << CLOSING;
 
-/// As long as the kernel tracks a connection that only the client has ended.
+/// As long as conntrack keeps a connection that only the client has closed.
 const CLOSE_WAIT_MILLIS: u32 = 60_000;
 
 #[cfg(test)]

@@ -1,8 +1,6 @@
-//! Rules that lead packets of one source address to a routing table of their own.
+//! Manages routing rules that send the packets of one source address to their own routing table.
 //!
-//! Owns: their messages, and reading them back.
-//! Does not know: which addresses there are.
-//! Invariant: only rules with one of our two places in the order are ours.
+//! Shoal recognizes its rules by their two priorities.
 
 use std::io;
 use std::net::IpAddr;
@@ -13,7 +11,7 @@ use crate::kernel::route::{
     rule_header,
 };
 
-/// Packets from one address are routed by a table of their own.
+/// Routes the packets from one address by a separate table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SourceRule {
     pub(crate) source: IpAddr,
@@ -21,17 +19,17 @@ pub(crate) struct SourceRule {
     pub(crate) order: Order,
 }
 
-/// When a rule is looked at.
+/// When a rule is consulted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Order {
     /// Instead of the main table.
     Before = 10_000,
-    /// Only for what the main table has no route for.
+    /// Only for destinations that the main table has no route for.
     After = 40_000,
 }
 
 impl RouteSocket {
-    /// Rules of ours about source addresses of one family.
+    /// Lists Shoal's source rules for one family.
     pub(crate) fn source_rules(&mut self, family: u8) -> io::Result<Vec<SourceRule>> {
         let header = rule_header(family, 0);
         let answers = self.dump(Message::new(libc::RTM_GETRULE, 0, &header))?;

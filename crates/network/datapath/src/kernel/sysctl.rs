@@ -1,37 +1,35 @@
-//! Switches of the kernel, in the namespace of the calling thread.
+//! Sets the network sysctls of the calling thread's namespace.
 //!
-//! Owns: which of them are set where, and why.
-//! Does not know: links.
-//! Invariant: a switch that this kernel does not have is left alone.
+//! A sysctl that this kernel does not have is skipped.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A namespace of ours that forwards. Before it has any link: links copy the defaults.
+/// Configures one of Shoal's forwarding namespaces. Call it before adding links, which copy the
+/// defaults.
 pub(crate) fn router() {
     for (name, value) in ROUTER {
         set(name, value);
     }
 }
 
-/// The tunnel's namespace, before it has any link: it forwards nothing, and while keys change a
-/// peer's packets come by another device than they are sent by.
+/// Configures the tunnel namespace, before it has links. It forwards nothing, and during a key
+/// rotation a peer's packets arrive on another device than they leave by.
 pub(crate) fn tunnel() {
     for (name, value) in TUNNEL {
         set(name, value);
     }
 }
 
-/// Docker's defaults, for a new namespace: low ports and ping need no capability inside a
-/// container.
+/// Applies Docker's defaults to a new namespace, so that low ports and ping need no capability.
 pub(crate) fn container() {
     write("net/ipv4/ip_unprivileged_port_start", "0");
     write("net/ipv4/ping_group_range", "0 2147483647");
 }
 
-/// Sets the switches that a user gave for one interface of a container.
+/// Sets the sysctls that a user gave for one of a container's interfaces.
 pub(crate) fn interface(link: &str, switches: &[(String, String)]) -> io::Result<()> {
     switches.iter().try_for_each(|(name, value)| {
         let file = path(&name.replace("/IFNAME/", &format!("/{link}/")));
@@ -41,13 +39,14 @@ pub(crate) fn interface(link: &str, switches: &[(String, String)]) -> io::Result
     })
 }
 
-/// Lets packets in by a link that the route to their source does not name. The kernel takes the
+/// Accepts packets on a link even if the route to their source uses another. The kernel uses the
 /// larger of this value and that of `all`.
 pub(crate) fn loose_source(link: &str) {
     set(&format!("net/ipv4/conf/{link}/rp_filter"), "2");
 }
 
-/// The host forwards, and goes on to learn its own IPv6 routes where it did.
+/// Enables forwarding on the host, which keeps accepting IPv6 router advertisements where it did
+/// before.
 pub(crate) fn host() -> io::Result<()> {
     let forwarding = path("net/ipv4/ip_forward");
     if read(&forwarding)? != "1" {
@@ -67,13 +66,13 @@ pub(crate) fn host() -> io::Result<()> {
     Ok(())
 }
 
-/// The node's own connections to 127.0.0.1 may go to the mesh, over this one link.
+/// Lets the node's own connections to 127.0.0.1 reach the mesh, over this link only.
 pub(crate) fn gateway(link: &str) {
     set(&format!("net/ipv4/conf/{link}/route_localnet"), "1");
     set(&format!("net/ipv4/conf/{link}/rp_filter"), "0");
 }
 
-/// Room for the connections of a whole node; only ever raised.
+/// Makes conntrack large enough for a whole node. It never lowers the limit.
 pub(crate) fn raise_tracked_connections() {
     let file = path(TRACKED_MAX);
     if let Ok(now) = read(&file)
@@ -83,19 +82,19 @@ pub(crate) fn raise_tracked_connections() {
     }
 }
 
-/// Tracked connections here, and how many there may be.
+/// Returns the number of tracked connections here, and their limit.
 pub(crate) fn tracked_connections() -> Option<(u64, u64)> {
     let number = |name| read(&path(name)).ok()?.parse().ok();
     Some((number("net/netfilter/nf_conntrack_count")?, number(TRACKED_MAX)?))
 }
 
-/// Hash of the kernel settings that a new namespace takes over from the one where it is made.
+/// A hash of the sysctls that a new namespace inherits from the one that creates it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SysctlDigest(u64);
 
-/// Of the namespace of the calling thread. Which switches those are says
-/// `net.core.devconf_inherit_init_net` in the kernel's `Documentation/admin-guide/sysctl/net.rst`;
-/// IPv6's are the kernel's own unless it is asked otherwise.
+/// Hashes those of the calling thread's namespace. `net.core.devconf_inherit_init_net` decides
+/// which are inherited (see `Documentation/admin-guide/sysctl/net.rst`). By default, IPv6 uses the
+/// kernel's defaults.
 pub(crate) fn inherited() -> SysctlDigest {
     let mut hasher = DefaultHasher::new();
     for name in INHERITED {
@@ -169,5 +168,5 @@ const INHERITED_DIRS: &[&str] = &["net/ipv4/conf/all", "net/ipv4/conf/default"];
 
 const TRACKED_MAX: &str = "net/netfilter/nf_conntrack_max";
 
-/// 320 bytes each when used.
+/// Each takes 320 bytes when it is used.
 const TRACKED_CONNECTIONS: u64 = 1 << 20;

@@ -1,8 +1,6 @@
-//! Connections that the kernel tracks in a namespace: those to one address.
+//! Lists and deletes the conntrack entries that lead to a given backend address.
 //!
-//! Owns: the messages that list and delete them.
-//! Does not know: whose the address is.
-//! Invariant: a TCP connection is never deleted: it ends by itself, or with its limit.
+//! A TCP connection is never deleted. It closes normally, or times out.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,25 +12,25 @@ use crate::kernel::route::{family_of, octets, parse_ip};
 /// One tracked connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Connection {
-    /// Where answers come from: the address that it was led to.
+    /// The source of the replies, which is the backend that it was balanced to.
     pub(crate) server: IpAddr,
-    /// Of TCP, as the kernel numbers them.
+    /// The kernel's number for the TCP state.
     pub(crate) state: Option<u8>,
-    /// Seconds until it is forgotten.
+    /// The time until it expires.
     pub(crate) seconds: u32,
-    /// Its first direction, as the kernel says it.
+    /// The tuple of its original direction, as the kernel encodes it.
     original: Vec<u8>,
     zone: Option<Vec<u8>>,
 }
 
 impl Connection {
-    /// Somebody may still send on it.
+    /// Returns `true` if either side may still send.
     pub(crate) fn is_open(&self) -> bool {
         !matches!(self.state, Some(LAST_ACK | TIME_WAIT | CLOSE) | None)
     }
 }
 
-/// `true` if no connection at all is tracked here. This is cheap, while every listing walks the
+/// Returns `true` if no connection is tracked here. This is cheap, while every listing walks the
 /// whole conntrack table.
 pub(crate) fn is_empty(socket: &mut Socket) -> io::Result<bool> {
     let answer = socket.ask(message(GET_STATISTICS, 0))?;
@@ -40,7 +38,7 @@ pub(crate) fn is_empty(socket: &mut Socket) -> io::Result<bool> {
     Ok(entries.is_some_and(|entries| entries == [0; 4]))
 }
 
-/// TCP connections that were led to the addresses.
+/// Lists the TCP connections that were balanced to these addresses.
 pub(crate) fn tcp_to(
     socket: &mut Socket,
     addresses: &BTreeSet<IpAddr>,
@@ -48,8 +46,8 @@ pub(crate) fn tcp_to(
     led_to(socket, TCP, addresses)
 }
 
-/// Forgets UDP flows that were led to these addresses: their next datagram is a new flow's. They
-/// are listed and then deleted one by one: kernels before 6.9 delete nothing by a filter.
+/// Deletes the UDP flows to these addresses, so that their next datagram is balanced again. They
+/// are listed and deleted one by one, because kernels before 6.9 cannot delete by filter.
 pub(crate) fn forget_udp(socket: &mut Socket, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
     for flow in led_to(socket, UDP, addresses)? {
         let one = message(DELETE, family_of(flow.server))
@@ -83,7 +81,7 @@ fn led_to(
     Ok(all.filter(|connection| addresses.contains(&connection.server)).collect())
 }
 
-/// About connections of one protocol, and to one address.
+/// Adds a filter for one protocol and one address.
 fn filtered(message: Message, protocol: u8, address: Option<IpAddr>) -> Message {
     let flags = if address.is_some() { BY_SOURCE | BY_PROTOCOL } else { BY_PROTOCOL };
     let message = message.nested(TUPLE_REPLY, |tuple| {
@@ -101,7 +99,7 @@ fn filtered(message: Message, protocol: u8, address: Option<IpAddr>) -> Message 
     })
 }
 
-/// The version says that the family is meant.
+/// The version field tells the kernel to honour the family.
 fn message(kind: u16, family: u8) -> Message {
     Message::new(SUBSYSTEM << 8 | kind, 0, &[family, 1, 0, 0])
 }
@@ -128,7 +126,8 @@ fn absent_is_fine(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
-/// One filtered listing looks at the whole table; beyond so many one of all flows is cheaper.
+/// Each filtered listing walks the whole table, so for more addresses one unfiltered listing is
+/// cheaper.
 const FILTERED_MAX: usize = 8;
 
 const SUBSYSTEM: u16 = 1;

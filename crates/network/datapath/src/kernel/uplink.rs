@@ -1,7 +1,6 @@
-//! The links of the host by which packets leave it, and come to it from other nodes.
+//! Finds the host's uplinks, which carry outbound traffic and traffic between nodes.
 //!
-//! Owns: finding them. Does not know: what depends on them.
-//! Invariant: a link of our own is never one of them.
+//! Shoal's own links never count as uplinks.
 
 use std::net::IpAddr;
 
@@ -14,19 +13,18 @@ use crate::node::Node;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Uplink {
     pub(crate) link: packet::Link,
-    /// Of its packets.
     pub(crate) mtu: u32,
 }
 
 impl Node {
-    /// Of links to containers whose packets leave by the host: the size that the uplink takes, so
-    /// that none has to be cut or refused on its way.
+    /// Returns the MTU for containers whose packets leave through the host, so that none has to be
+    /// fragmented or rejected on the way.
     pub(crate) fn uplink_mtu(&self) -> u32 {
         self.around.uplink.as_ref().map_or(ETHERNET_MTU, |uplink| uplink.mtu)
     }
 }
 
-/// Where the default route leads, IPv4's before IPv6's; `own` is our link to the mesh.
+/// Finds the link of the default route, preferring IPv4. `own` is Shoal's link to the mesh.
 pub(crate) fn find_uplink(links: &[Link], routes: &[Route], own: &str) -> Option<Uplink> {
     let is_default = |route: &&Route| {
         let leads = route.kind == libc::RTN_UNICAST && route.table == netplan::MAIN_TABLE;
@@ -38,7 +36,6 @@ pub(crate) fn find_uplink(links: &[Link], routes: &[Route], own: &str) -> Option
     Some(Uplink { link: named(link), mtu: link.mtu })
 }
 
-/// The link that has an address of the host.
 pub(crate) fn find_holder(
     links: &[Link],
     addresses: &[(u32, IpNet)],
@@ -52,5 +49,5 @@ fn named(link: &Link) -> packet::Link {
     packet::Link { name: link.name.clone(), index: link.index }
 }
 
-/// Without an uplink.
+/// The MTU to use if there is no uplink.
 const ETHERNET_MTU: u32 = 1500;

@@ -1,7 +1,7 @@
-//! Addresses of containers on networks that the node has for itself.
+//! Allocates the addresses of containers on local networks.
 //!
-//! Owns: their choice. Does not know: links. Invariant: no two containers have the same, and that
-//! of a stopped container is chosen for another only when nothing else is free.
+//! No two containers share an address. That of a stopped container is reused only if nothing else
+//! is free.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,7 +14,7 @@ use crate::kernel::devices;
 use crate::node::Node;
 
 impl Node {
-    /// Fills in the addresses of a container's end: those asked for, or that it has, or free ones.
+    /// Fills in a link's addresses: the requested ones, those that it already has, or free ones.
     pub(crate) fn place_locally(
         &self,
         network: &LocalNetwork,

@@ -1,9 +1,7 @@
-//! Connecting and disconnecting containers.
+//! Connects containers to networks, and disconnects them.
 //!
-//! Owns: a container's namespace and the links between it and ours.
-//! Does not know: what is filtered or balanced.
-//! Invariant: the record is written before the first link is made, so that nothing of a container
-//! is ever without an owner.
+//! A container's record is written before its first link is created, so nothing is ever left
+//! without an owner.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -27,8 +25,8 @@ use crate::namespace::spare::{PreparedPair, Spare, first_network};
 use crate::node::Node;
 
 impl Node {
-    /// Connects a container, or mends what is connected; `begun` is told what is being laid.
-    /// [`Node::after_attach`] does what nobody waits for.
+    /// Connects a container, or repairs its connections. `begun` is told which links are being
+    /// created. [`Node::after_attach`] does the work that nobody waits for.
     pub(crate) fn attach(
         &mut self,
         wanted: &ContainerNetwork,
@@ -68,7 +66,7 @@ impl Node {
         })
     }
 
-    /// Says whose the links are that were made ahead of time, and has others made.
+    /// Labels the links that were created ahead of time with their container, and prepares more.
     pub(crate) fn after_attach(&mut self, wanted: &ContainerNetwork) {
         let alias = self.names.alias_of(&wanted.id);
         let container = self.planner.containers().get(&wanted.id);
@@ -83,8 +81,8 @@ impl Node {
         self.replace_spares(self.plannable(wanted));
     }
 
-    /// Plans the container's links. It keeps those that were `made` with its namespace, or that it
-    /// has, where they are as asked for.
+    /// Plans the container's links. It reuses those that came with its namespace in `made`, or that
+    /// it already has, if they match the request.
     fn plan_container(
         &mut self,
         wanted: &ContainerNetwork,
@@ -139,14 +137,14 @@ impl Node {
         Ok(plan)
     }
 
-    /// Without ports, and with a way out of its own, it has no business there.
+    /// A container that has no published ports and its own default route needs no link to the mesh.
     pub(crate) fn is_on_mesh(&self, wanted: &ContainerNetwork) -> bool {
         let is_own = |one: &Attachment| self.is_own(one.network);
         let own_only = !wanted.attachments.is_empty() && wanted.attachments.iter().all(is_own);
         !own_only || wanted.mesh.is_some() || !wanted.host_ports.is_empty()
     }
 
-    /// The node has it for itself, or no containers' links are on it.
+    /// Returns `true` for a local network, or one on which containers have no links.
     fn is_own(&self, network: NetworkId) -> bool {
         self.local.contains_key(&network) || matches!(network, NetworkId::HOST | NetworkId::NONE)
     }
@@ -157,7 +155,7 @@ impl Node {
         })
     }
 
-    /// Puts a link to one network into the plan, the known one if it is as asked for.
+    /// Adds a link to one network to the plan, reusing the known one if it matches the request.
     pub(crate) fn plan_link(
         &mut self,
         plan: &mut LocalContainer,
@@ -223,7 +221,7 @@ impl Node {
         Ok(LocalLink { link, v4, v6, hardware, ..LocalLink::default() })
     }
 
-    /// A name for our end of a new link: none of a part of one of the host's links.
+    /// Returns a name for Shoal's end of a new link. A macvlan or ipvlan link has no such end.
     pub(crate) fn new_end(&mut self, network: Option<&LocalNetwork>) -> String {
         match network.map(|network| network.spec.driver) {
             None => self.new_link(),
@@ -235,7 +233,7 @@ impl Node {
         }
     }
 
-    /// A name that no link of a container has, nor had while this daemon ran.
+    /// Returns a name that no container's link has had since this daemon started.
     pub(crate) fn new_link(&mut self) -> String {
         loop {
             let name = task_link(self.next_link);
@@ -247,7 +245,7 @@ impl Node {
         }
     }
 
-    /// Ports of the node: those asked for, and free ones where the choice is ours.
+    /// Returns the requested host ports, and picks free ones where none was specified.
     fn choose_ports(
         &self,
         wanted: &ContainerNetwork,
@@ -278,7 +276,7 @@ impl Node {
         Ok(all)
     }
 
-    /// One that no program of the host has either.
+    /// Picks a port that no process of the host uses either.
     pub(crate) fn free_port(
         &self,
         port: &HostPortPlan,
@@ -301,8 +299,8 @@ impl Node {
         Err(io::Error::other("no free port of this node was found"))
     }
 
-    /// Lays the links that are missing, and configures the container's ends. In a namespace that
-    /// was `made` just now, there are none.
+    /// Creates the missing links, and configures the container's ends. A namespace that was just
+    /// `made` has none yet.
     pub(crate) fn connect(
         &mut self,
         id: &str,
@@ -372,7 +370,7 @@ impl Node {
         Ok(ConnectResult { differing, inside: (!laid.is_empty()).then_some(inside) })
     }
 
-    /// Those of the container's links whose networks are known here.
+    /// Returns the container's links whose networks are known on this node.
     fn interfaces<'a>(&self, container: &'a LocalContainer) -> Vec<(&'a LocalLink, Interface)> {
         let mtu = self.uplink_mtu();
         let ingress = self.planner.ingress().filter(|_| !container.standalone);
@@ -418,8 +416,8 @@ impl Node {
         inside.repair(&wanted, netplan::Surplus::Keep)
     }
 
-    /// Mends the links of all containers that are there, and what is inside of some of them, the
-    /// next ones in turn; answers how much differed.
+    /// Repairs the links of all containers, and the inside of the next few in turn. Returns the
+    /// number of differences.
     pub(crate) fn repair_containers(&mut self, thoroughly: bool) -> io::Result<usize> {
         let (mut count, mut result) = (0, Ok(()));
         let all: Vec<String> = self.planner.containers().keys().cloned().collect();
@@ -468,7 +466,7 @@ impl Node {
         Ok(true)
     }
 
-    /// Takes a container out of everything.
+    /// Removes a container from all of its networks.
     pub(crate) fn detach(&mut self, id: &str) -> io::Result<()> {
         self.disconnect(id)?;
         self.resolvers.forget(id);
@@ -476,14 +474,14 @@ impl Node {
         self.records.remove(id)
     }
 
-    /// Removes everything that leads to the container; its links go with its namespace, or are
-    /// swept up later.
+    /// Removes everything that leads to the container. Its links disappear with its namespace, or
+    /// are cleaned up later.
     fn disconnect(&mut self, id: &str) -> io::Result<()> {
         let changes = self.planner.detach(id);
         self.carry_out(changes, &BTreeSet::new())
     }
 
-    /// Removes links of containers that are not there any more, all at once.
+    /// Removes the links of containers that no longer exist, all at once.
     pub(crate) fn sweep_links(&mut self) -> io::Result<()> {
         let containers = self.planner.containers().values();
         let mut known: BTreeSet<String> = containers
@@ -516,7 +514,7 @@ fn set_sysctls(namespace: &OwnedFd, ends: &[&LocalLink]) -> io::Result<()> {
     })
 }
 
-/// The later one has the same links of its service and to the mesh, and the same ports.
+/// Returns `true` if `now` has the same service and mesh links, and the same ports, as `known`.
 fn extends(known: &LocalContainer, now: &LocalContainer) -> bool {
     let first = |container: &LocalContainer| -> Vec<LocalLink> {
         let own = container.links.iter().filter(|end| end.asked_by == AskedBy::Service);
@@ -525,20 +523,20 @@ fn extends(known: &LocalContainer, now: &LocalContainer) -> bool {
     first(known) == first(now) && known.outward == now.outward && known.host_ports == now.host_ports
 }
 
-/// Links that the later one has not.
+/// Returns the links of `known` that `now` lacks.
 pub(crate) fn missing_links(known: &LocalContainer, now: &LocalContainer) -> Vec<LocalLink> {
     known.links.iter().filter(|end| !now.links.contains(end)).cloned().collect()
 }
 
-/// Step that restores the routes and neighbours leading to links that are laid anew.
+/// Who restores the routes and neighbours of links that were recreated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lead {
     Here,
-    /// The changes of the plan, which come after.
+    /// The plan's changes, which are applied afterwards.
     Elsewhere,
 }
 
-/// Contents of a container's namespace besides the links that were laid just now.
+/// What a container's namespace holds, apart from the links that were just created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Inside {
     /// Nothing.
@@ -550,8 +548,8 @@ enum Inside {
 
 const ANY: (Ipv4Addr, u16) = (Ipv4Addr::UNSPECIFIED, 0);
 
-/// Ports are chosen at random by the host; a few are taken.
+/// The host picks ports at random, and a few are taken.
 const FREE_PORT_ATTEMPTS: usize = 16;
 
-/// A comparison of a container's namespace takes half a millisecond.
+/// Comparing one container's namespace takes half a millisecond.
 const COMPARED_AT_ONCE: usize = 32;

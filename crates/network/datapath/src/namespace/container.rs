@@ -1,8 +1,6 @@
-//! One container's links: how they are laid, and what the container sees of them.
+//! Computes the addresses, routes and host names inside a container's network namespace.
 //!
-//! Owns: addresses, routes and names inside a container's namespace.
-//! Does not know: who else there is; what the namespaces at the other ends do.
-//! Invariant: what is asked for twice is the same twice: addresses and chosen ports are kept.
+//! The same request always gives the same result, so addresses and chosen ports are kept.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -19,13 +17,13 @@ use types::{Attachment, Family, LocalNetwork, NetworkDriver, NetworkPart};
 use crate::kernel::source_rule::{Order, SourceRule};
 use crate::namespace::space::Space;
 
-/// Configuration of one network interface of a container.
+/// The configuration of one of a container's interfaces.
 #[derive(Clone, Debug)]
 pub(crate) struct Interface {
     pub(crate) name: String,
-    /// Zero: the parent's.
+    /// If it is zero, the parent's MTU applies.
     pub(crate) mtu: u32,
-    /// Own address, its prefix length and the next hop.
+    /// Each address, with its prefix length and its next hop.
     addresses: Vec<(IpAddr, u8, IpAddr)>,
     /// Destination subnets that are reached by this interface, of the same family as the next hop.
     nets: Vec<IpNet>,
@@ -34,19 +32,19 @@ pub(crate) struct Interface {
     link_local: Vec<IpAddr>,
 }
 
-/// How packets leave by an interface.
+/// How packets leave through an interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Way {
-    /// By the next hop, which is a sandbox: to its own network only.
+    /// Through a sandbox as the next hop, to its own network only.
     Network,
-    /// By the next hop, which is the mesh: to everywhere.
+    /// Through the mesh as the next hop, to any destination.
     Mesh,
-    /// Directly to whoever is on the link, and to everywhere by these.
+    /// Directly to neighbours on the link, and to anywhere else through these gateways.
     Link(Vec<(IpNet, RouteTo)>),
 }
 
 impl Interface {
-    /// On an overlay network.
+    /// Creates an interface on an overlay network.
     pub(crate) fn on(end: &LocalLink, part: &NetworkPart) -> Self {
         let own = end.v4.map(IpAddr::V4).into_iter().chain(end.v6.map(IpAddr::V6));
         Self {
@@ -60,7 +58,7 @@ impl Interface {
         }
     }
 
-    /// On a network that the node has for itself. What is behind a bridge leaves by the node's
+    /// Creates an interface on a local network. Traffic from a bridge leaves through the node's
     /// uplink.
     pub(crate) fn on_own(end: &LocalLink, network: &LocalNetwork, uplink_mtu: u32) -> Self {
         let own = end.v4.map(IpAddr::V4).into_iter().chain(end.v6.map(IpAddr::V6));
@@ -90,7 +88,7 @@ impl Interface {
         }
     }
 
-    /// To the mesh, with an address of the ingress network or one of the node's own.
+    /// Creates the interface to the mesh, with an ingress or a node-local address.
     pub(crate) fn to_mesh(
         end: &LocalLink,
         ingress: Option<&NetworkPart>,
@@ -119,8 +117,7 @@ impl Interface {
         }
     }
 
-    /// Adds the addresses, neighbours and routes that the container's namespace holds because of
-    /// this interface.
+    /// Adds the addresses, neighbours and routes that this interface needs.
     fn add_to(&self, wanted: &mut DesiredState) {
         for own in &self.link_local {
             let net = IpNet::new_assert(*own, if own.is_ipv4() { 16 } else { 64 });
@@ -150,7 +147,6 @@ impl Interface {
         self.nets.iter().filter(move |net| net.addr().is_ipv4() == own.is_ipv4())
     }
 
-    /// Routes to everywhere.
     fn outward(&self) -> Vec<(IpNet, RouteTo)> {
         match &self.way {
             Way::Network => Vec::new(),
@@ -165,14 +161,11 @@ impl Interface {
     }
 }
 
-/// Returns the addresses, neighbours and routes of a container's namespace, and the rules about
-/// where answers go.
-///
-/// Traffic to everywhere else goes by one interface: the mesh's where the container may go out by
-/// it, or else the one of a network of the node's own that leads out and has the highest priority,
-/// the first among equals. Packets that come by
-/// another interface that leads out are answered by it. Where the node itself has no way out for
-/// IPv6, only answers go out by IPv6.
+/// Returns the addresses, neighbours, routes and routing rules of a container's namespace. The
+/// default route uses the mesh if the container may send outbound traffic through it, or else the
+/// first local network with the highest priority that has a gateway. Replies leave through the
+/// interface on which the request arrived. If the node has no outbound IPv6, only replies go out
+/// over IPv6.
 pub(crate) fn inside(
     interfaces: &[Interface],
     outward: bool,
@@ -209,14 +202,14 @@ pub(crate) fn inside(
     (wanted, rules)
 }
 
-/// The address with the prefix length and the gateway of its subnet.
+/// Returns the address with the prefix length and the gateway of its subnet.
 fn placed(address: IpAddr, part: &NetworkPart) -> Option<(IpAddr, u8, IpAddr)> {
     let (net, gateway) = part.subnets.iter().find(|(net, _)| net.contains(&address))?;
     Some((address, net.prefix_len(), *gateway))
 }
 
-/// Lines for `/etc/hosts`: the host name with the addresses of the first interface, and what the
-/// user asked for. `host-gateway` is the host's end of its link to the mesh.
+/// Returns the lines for `/etc/hosts`: the host name with the first interface's addresses, and the
+/// user's entries. `host-gateway` is the host's end of its link to the mesh.
 pub(crate) fn host_lines(
     wanted: &ContainerNetwork,
     container: &LocalContainer,
@@ -255,7 +248,7 @@ pub fn extra_hosts(hosts: &[String], host_gateway: Ipv4Addr) -> io::Result<Vec<(
     Ok(lines)
 }
 
-/// A container's end of a network; without the names of its ends.
+/// Creates a container's link to a network, without the names of its ends.
 pub(crate) fn local_link(attachment: &Attachment, asked_by: AskedBy) -> LocalLink {
     LocalLink {
         network: Some(attachment.network),
@@ -267,7 +260,7 @@ pub(crate) fn local_link(attachment: &Attachment, asked_by: AskedBy) -> LocalLin
     }
 }
 
-/// Returns the host ports that were asked for, with the ports that were chosen.
+/// Returns the requested host ports, with the ports that were chosen for them.
 #[must_use]
 pub fn chosen_ports(container: &LocalContainer) -> Vec<HostPort> {
     let port = |port: &netplan::HostPortPlan| HostPort {
@@ -279,23 +272,23 @@ pub fn chosen_ports(container: &LocalContainer) -> Vec<HostPort> {
     container.host_ports.iter().map(port).collect()
 }
 
-/// A first state's additions.
+/// Returns the changes that build a state from nothing.
 pub(crate) fn additions(wanted: &DesiredState) -> Changes {
     wanted.changes_from(&DesiredState::default(), netplan::Surplus::Keep)
 }
 
-/// Result of connecting a container.
+/// The result of connecting a container.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectResult {
-    /// How much of what is inside differed.
+    /// The number of differences inside the namespace.
     pub(crate) differing: usize,
-    /// The container's namespace, where links were laid.
+    /// The container's namespace, if links were created.
     pub(crate) inside: Option<Space>,
 }
 
 impl ConnectResult {
-    /// The kernel makes an address of IPv6 its own some time after it was added, when its lock for
-    /// links is free; what comes for it before is lost. Waits for that, though not for ever.
+    /// Waits briefly until the IPv6 addresses are usable. The kernel activates one some time after
+    /// it was added, once its lock on links is free, and drops packets for it until then.
     pub(crate) fn settle(self, container: &LocalContainer) -> io::Result<()> {
         let Some(mut inside) = self.inside else { return Ok(()) };
         let mut looks = 0..ADDRESS_LOOKS;
@@ -315,7 +308,7 @@ impl ConnectResult {
     }
 }
 
-/// The first name that none of its links has.
+/// Returns the first interface name that the container does not use.
 pub(crate) fn free_interface(container: &LocalContainer) -> String {
     let taken = |name: &String| container.links.iter().any(|end| end.interface == *name);
     let mut names = (0..=container.links.len()).map(|number| format!("eth{number}"));
@@ -326,11 +319,11 @@ fn default_net(v4: bool) -> IpNet {
     if v4 { IpNet::V4(ipnet::Ipv4Net::default()) } else { IpNet::V6(ipnet::Ipv6Net::default()) }
 }
 
-/// Tables of what goes back by the interface that it came by, one for each.
+/// The first of the routing tables for replies, one per interface.
 const ANSWER_TABLES: u32 = RETURN_TABLE + 1;
 
-/// A tenth of a second, by far more than is needed.
+/// A tenth of a second in total, which is far more than is needed.
 const ADDRESS_LOOKS: u32 = 500;
-/// A look takes some 20 us, a sleep several times as long.
+/// A poll takes about 20 µs, and a sleep several times as long.
 const ADDRESS_LOOKS_QUICK: u32 = 10;
 const ADDRESS_PERIOD: Duration = Duration::from_micros(200);

@@ -1,9 +1,7 @@
-//! The pair of links between a namespace of ours and a container's.
+//! Creates the veth pair between one of Shoal's namespaces and a container's.
 //!
-//! Owns: making one, and making one ahead of time that is claimed later.
-//! Does not know: what leads to it.
-//! Invariant: our end is up when a pair is laid; the container's is set up from inside, after it.
-//! What is prepared is all up.
+//! Shoal's end is up once the pair has been created, and the container's end is then brought up
+//! from inside. A pair that is prepared ahead of time is completely up.
 
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -17,18 +15,18 @@ use crate::namespace::persistent::enter;
 use crate::namespace::space::Space;
 use crate::namespace::spare::PlannedPair;
 
-/// One end of a pair in the making.
+/// One end of a pair to create.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PairEnd<'a> {
     pub(crate) name: &'a str,
-    /// Zero: the kernel's choice.
+    /// If it is zero, the kernel chooses.
     pub(crate) hardware: Hardware,
     pub(crate) mtu: u32,
-    /// `None`: where the request is made.
+    /// `None` means the namespace of the request.
     pub(crate) namespace: Option<&'a OwnedFd>,
 }
 
-/// A pair as a container has it.
+/// A container's pair.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pair<'a> {
     pub(crate) end: &'a LocalLink,
@@ -37,7 +35,8 @@ pub(crate) struct Pair<'a> {
 }
 
 impl Pair<'_> {
-    /// Makes it. What is in its way is of an earlier namespace of the container.
+    /// Creates the pair. A link with the same name is left over from an earlier namespace of the
+    /// container.
     pub(crate) fn lay(self, space: &mut Space, namespace: &OwnedFd) -> io::Result<()> {
         let Self { end, interface, alias } = self;
         let near = PairEnd {
@@ -71,8 +70,8 @@ impl Pair<'_> {
     }
 }
 
-/// Makes a pair between the namespace `place` and that of `inside`, for whichever container that
-/// will be. Answers number and address of the container's end.
+/// Creates a pair between the namespace `place` and that of `inside`, for a future container.
+/// Returns the index and the address of the container's end.
 pub(crate) fn prepare(
     place: &OwnedFd,
     planned: &PlannedPair,
@@ -95,7 +94,7 @@ pub(crate) fn prepare(
     Ok((far.index, far.hardware))
 }
 
-/// Brings a container's end up. One of ours that was laid before may not be as it should be.
+/// Brings up a container's end. If Shoal's end existed before, it may need repair too.
 pub(crate) fn set_up(link: &Link, ours: Option<Hardware>, interface: &Interface) -> Message {
     match ours {
         Some(hardware) if (link.mtu, link.hardware) != (interface.mtu, hardware) => {
@@ -109,8 +108,9 @@ fn dress(link: u32, hardware: Hardware, mtu: u32) -> Message {
     route::set_up(link).number(libc::IFLA_MTU, mtu).bytes(libc::IFLA_ADDRESS, &hardware)
 }
 
-/// Makes a pair of links. A peer in another namespace is set up from inside. Of one queue, which
-/// is all that is used: the kernel would take others away again, and wait for it.
+/// Creates a veth pair. A peer in another namespace has to be brought up from inside. Each end gets
+/// a single queue, because the kernel would otherwise remove the unused ones again, and wait while
+/// doing so.
 pub(crate) fn add_pair(near: &PairEnd<'_>, far: &PairEnd<'_>) -> Message {
     let end = |message: Message, end: &PairEnd<'_>| {
         let message = message
@@ -135,7 +135,7 @@ pub(crate) fn add_pair(near: &PairEnd<'_>, far: &PairEnd<'_>) -> Message {
     })
 }
 
-/// Random and locally administered.
+/// The kernel picks a random, locally administered address.
 const KERNELS_CHOICE: Hardware = [0; 6];
 
 const VETH_INFO_PEER: u16 = 1;

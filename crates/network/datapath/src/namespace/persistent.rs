@@ -1,12 +1,11 @@
-//! Network namespaces that stay without a process in them.
+//! Keeps network namespaces alive without a process, as bind mounts in a directory, and runs code
+//! inside them.
 //!
-//! Owns: directories of their bind mounts, and going into them and home again.
-//! Does not know: what is configured inside.
-//! Invariant: a thread that cannot go home does nothing any more, and the process with it: whatever
-//! it did next would be done to the wrong namespace. A directory is a shared mount, so that an
-//! unmount here also happens in the mount namespaces of shims, which were copied from this one
-//! while the namespace was mounted; otherwise a removed namespace would live on until the last of
-//! them ends.
+//! If a thread cannot return to its own namespace, the process exits, because its next action would
+//! hit the wrong namespace.
+//!
+//! The directory is a shared mount, so an unmount here also reaches the mount namespaces that shims
+//! have copied. Otherwise a removed namespace would live on until the last of those shims exits.
 
 use std::fs::{self, File};
 use std::io;
@@ -18,14 +17,14 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statfs::statfs;
 
-/// The namespaces in one directory.
+/// The namespaces that are mounted in one directory.
 #[derive(Clone, Debug)]
 pub(crate) struct Namespaces {
     dir: PathBuf,
 }
 
 impl Namespaces {
-    /// Makes the directory, and makes it a shared mount unless it is one.
+    /// Creates the directory, and makes it a shared mount if it is not one yet.
     pub(crate) fn open(dir: PathBuf) -> io::Result<Self> {
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         let none = None::<&str>;
@@ -41,7 +40,7 @@ impl Namespaces {
         self.dir.join(id)
     }
 
-    /// Names of all that are mounted; empty leftovers of a crash are removed on the way.
+    /// Lists the mounted namespaces, and removes empty files that a crash left behind.
     pub(crate) fn list(&self) -> io::Result<Vec<String>> {
         let mut all = Vec::new();
         for entry in fs::read_dir(&self.dir)?.flatten() {
@@ -60,7 +59,7 @@ impl Namespaces {
         statfs(&self.path(id)).is_ok_and(|stat| stat.filesystem_type().0 == NSFS_MAGIC)
     }
 
-    /// Makes a namespace and does something inside it.
+    /// Creates a namespace, and runs `inside` in it.
     pub(crate) fn make<T>(
         &self,
         id: &str,
@@ -76,7 +75,7 @@ impl Namespaces {
         })
     }
 
-    /// Names a namespace that is there already.
+    /// Mounts an existing namespace under this name.
     pub(crate) fn adopt(&self, id: &str, namespace: &OwnedFd) -> io::Result<()> {
         let path = self.path(id);
         drop(File::create(&path)?);
@@ -91,7 +90,7 @@ impl Namespaces {
         }
     }
 
-    /// Does something in one that is there.
+    /// Runs `inside` in an existing namespace.
     pub(crate) fn enter<T>(
         &self,
         id: &str,
@@ -104,7 +103,8 @@ impl Namespaces {
         Ok(File::open(self.path(id))?.into())
     }
 
-    /// Removes one; the kernel ends it with its last process. What is not there is no error.
+    /// Unmounts a namespace, which the kernel frees after its last process. It is not an error if
+    /// it is missing.
     pub(crate) fn remove(&self, id: &str) -> io::Result<()> {
         let path = self.path(id);
         match umount2(&path, MntFlags::MNT_DETACH) {
@@ -118,7 +118,7 @@ impl Namespaces {
         }
     }
 
-    /// Undoes [`Namespaces::open`]; all namespaces must be removed before.
+    /// Undoes [`Namespaces::open`]. All namespaces must have been removed.
     pub(crate) fn close(&self) -> io::Result<()> {
         match umount2(&self.dir, MntFlags::MNT_DETACH) {
             Ok(()) | Err(nix::Error::EINVAL | nix::Error::ENOENT) => Ok(()),
@@ -127,17 +127,17 @@ impl Namespaces {
     }
 }
 
-/// The namespace of the calling thread.
+/// Opens the calling thread's namespace.
 pub(crate) fn own_namespace() -> io::Result<OwnedFd> {
     Ok(File::open(Path::new(OWN_NAMESPACE))?.into())
 }
 
-/// Does something in a new namespace, which ends with it unless somebody holds it by then.
+/// Runs `inside` in a new namespace, which is freed afterwards unless something holds it.
 pub(crate) fn in_new<T>(inside: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     away(|| unshare(CloneFlags::CLONE_NEWNET), inside)
 }
 
-/// Does something in a namespace.
+/// Runs `inside` in a namespace.
 pub(crate) fn enter<T>(
     namespace: &OwnedFd,
     inside: impl FnOnce() -> io::Result<T>,
@@ -145,8 +145,8 @@ pub(crate) fn enter<T>(
     away(|| setns(namespace, CloneFlags::CLONE_NEWNET), inside)
 }
 
-/// The calling thread leaves its namespace, and is back when this returns. It must be a thread
-/// that may block, for nothing else runs on it meanwhile.
+/// Lets the calling thread leave its namespace, and returns it afterwards. The thread must be one
+/// that may block, because nothing else may run on it meanwhile.
 fn away<T>(
     leave: impl FnOnce() -> nix::Result<()>,
     work: impl FnOnce() -> io::Result<T>,
@@ -156,7 +156,7 @@ fn away<T>(
     work()
 }
 
-/// Where the thread goes back to, also when it panics.
+/// Returns the thread to its original namespace on drop, even after a panic.
 struct Home(OwnedFd);
 
 impl Drop for Home {
@@ -168,7 +168,7 @@ impl Drop for Home {
     }
 }
 
-/// The calling thread's, not the process's.
+/// The calling thread's namespace, not the process's.
 const OWN_NAMESPACE: &str = "/proc/thread-self/ns/net";
 
 const NSFS_MAGIC: libc::__fsword_t = 0x6e73_6673;

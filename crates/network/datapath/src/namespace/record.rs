@@ -1,9 +1,8 @@
-//! What a daemon remembers of a container's network, for the one after it.
+//! Saves each container's network attachments in a small text file in the run directory, for the
+//! next daemon.
 //!
-//! Owns: one small text file a container, below the run directory.
-//! Does not know: links in the kernel.
-//! Invariant: a file is whole or not there; one that cannot be read counts as not there, and its
-//! container is connected anew when somebody asks for it.
+//! Files are replaced atomically. An unreadable one counts as missing, and its container is
+//! connected again on request.
 
 use std::fs;
 use std::io;
@@ -17,7 +16,7 @@ use types::PortProtocol;
 #[derive(Clone, Debug)]
 pub(crate) struct Records {
     dir: PathBuf,
-    /// Containers whose records were written or removed since somebody asked.
+    /// The containers whose records were written or removed since the last call of `take_changed`.
     changed: Vec<String>,
 }
 
@@ -198,7 +197,7 @@ fn parse(text: &str) -> Option<LocalContainer> {
     is_whole.then_some(container)
 }
 
-/// The outer `None` is a word that is neither `-` nor a value.
+/// Returns the outer `None` for a word that is neither `-` nor a valid value.
 fn optional<T: std::str::FromStr>(word: &str) -> Option<Option<T>> {
     match word {
         "-" => Some(None),
@@ -230,7 +229,7 @@ fn parse_hardware(word: &str) -> Option<[u8; 6]> {
     Some(bytes)
 }
 
-/// The first line; another one is another build's.
+/// The first line of a record. A different one means another build wrote it.
 const FORMAT: &str = "shoal container network 2";
 
 #[cfg(test)]

@@ -1,10 +1,9 @@
-//! How a container's questions for names reach their resolver.
+//! Redirects a container's DNS queries from 127.0.0.11:53 to the port that its resolver really
+//! listens on.
 //!
-//! Owns: the rules that lead 127.0.0.11:53 to the port where the resolver really listens.
-//! Does not know: who listens there. Invariant: without connection tracking, and changed in one
-//! transaction, so that a question goes to one port or the other and never nowhere.
-//!
-//! The resolver does not listen on port 53 itself, so that an application may do so on 0.0.0.0.
+//! The resolver avoids port 53 so that an application can bind it on 0.0.0.0. The rules need no
+//! connection tracking, and are replaced in one transaction, so a query always reaches either the
+//! old port or the new one.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +15,7 @@ use crate::kernel::nft::{V4_ONLY, hook, priority};
 use crate::namespace::persistent::enter;
 use crate::node::Node;
 
-/// Where each container's questions are led to. Clones share everything.
+/// The resolver port of each container. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Resolvers(Arc<Mutex<BTreeMap<String, u16>>>);
 
@@ -39,14 +38,14 @@ impl Resolvers {
 }
 
 impl Node {
-    /// Leads a container's questions to `port` of 127.0.0.11.
+    /// Redirects a container's queries to `port` on 127.0.0.11.
     pub(crate) fn set_resolver(&mut self, id: &str, port: u16) -> io::Result<()> {
         self.lead_to_resolver(id, port)?;
         self.resolvers.note(id, port);
         Ok(())
     }
 
-    /// Puts back what a hand removed; answers whether it had to.
+    /// Restores the redirect if it was removed, and returns whether that was necessary.
     pub(crate) fn repair_resolver(&mut self, id: &str) -> io::Result<bool> {
         match self.resolvers.port_of(id) {
             Some(port) => self.lead_to_resolver(id, port),
@@ -59,7 +58,7 @@ impl Node {
     }
 }
 
-/// Leads questions of the calling thread's namespace; answers whether it had to.
+/// Installs the redirect in the calling thread's namespace, and returns whether that was necessary.
 pub(crate) fn lead_to(port: u16) -> io::Result<bool> {
     let (mut socket, table) = (NftSocket::open()?, table(port));
     match socket.find(&table)? {
@@ -100,7 +99,7 @@ fn table(port: u16) -> Table {
 
 const RESOLVER: [u8; 4] = [127, 0, 0, 11];
 const DNS: [u8; 2] = 53_u16.to_be_bytes();
-/// Where UDP and TCP have their ports, and each its checksum.
+/// The offsets of the ports in UDP and TCP headers.
 const SOURCE: u32 = 0;
 const DESTINATION: u32 = 2;
 const PROTOCOLS: [(u8, u32); 2] = [(libc::IPPROTO_UDP as u8, 6), (libc::IPPROTO_TCP as u8, 16)];

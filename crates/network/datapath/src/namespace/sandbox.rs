@@ -1,9 +1,8 @@
-//! Namespaces of networks and of the mesh: that they are there, with their links and tables.
+//! Creates, adopts and removes the namespaces of overlay networks and of the mesh, with their links
+//! and tables.
 //!
-//! Owns: making them, adopting an earlier daemon's, ending them.
-//! Does not know: what is routed or filtered in them.
-//! Invariant: a VXLAN device's packets come and go in the host's namespace, but for those of an
-//! encrypted network, which know the tunnel's only; the device is in neither.
+//! A VXLAN device lives in its sandbox, but sends and receives in the host's namespace. For an
+//! encrypted network it does so only in the tunnel's namespace.
 
 use std::io;
 use std::net::IpAddr;
@@ -27,7 +26,7 @@ use crate::namespace::space::{Kind, Space};
 use crate::node::{MESH, Node, TUNNEL};
 
 impl Node {
-    /// Makes the namespace of a scope, its links and the list of its tables, unless they are there.
+    /// Creates a namespace, its links and its list of tables, unless they exist.
     pub(crate) fn ensure(&mut self, scope: Scope) -> io::Result<()> {
         match scope {
             Scope::Tunnel => self.ensure_tunnel(),
@@ -43,8 +42,8 @@ impl Node {
         }
     }
 
-    /// An earlier daemon's namespace that balances goes on with it: connections that came through a
-    /// virtual address may be there still.
+    /// A namespace in which an earlier daemon balanced keeps doing so, because connections to a
+    /// virtual IP may still be open.
     fn set_overlay_table(
         &mut self,
         id: NetworkId,
@@ -152,9 +151,9 @@ impl Node {
         Ok(())
     }
 
-    /// The device of a network, as it should be; one that is otherwise is made anew. So is one
-    /// whose packets come and go elsewhere: that an encrypted network has no way but the tunnel
-    /// depends on nothing else.
+    /// Ensures a network's VXLAN device, and recreates one that differs. That includes one whose
+    /// underlay is in the wrong namespace: this alone guarantees that an encrypted network can only
+    /// use the tunnel.
     fn ensure_vxlan(&mut self, scope: Scope, part: &NetworkPart) -> io::Result<()> {
         let Some(own) = self.planner.own() else { return Ok(()) };
         let (number, port) = (own.number, own.data_path_port);
@@ -196,7 +195,7 @@ impl Node {
             .batch(vec![route::quiet(index, false), route::dress(index, &part.name, part.mtu)], &[])
     }
 
-    /// From inside the namespace that its packets are to go to.
+    /// Runs inside the namespace that is to carry the device's packets.
     fn make_vxlan(&mut self, part: &NetworkPart, make: impl Fn() -> Message) -> io::Result<()> {
         let underlay = match part.encrypted {
             true => self.spaces.get_mut(&Scope::Tunnel),
@@ -223,7 +222,7 @@ impl Node {
         }
     }
 
-    /// The pair between the host and the mesh.
+    /// Ensures the veth pair between the host and the mesh.
     fn ensure_mesh_link(&mut self) -> io::Result<()> {
         let near = self.host_link()?;
         let Some(space) = self.spaces.get_mut(&Scope::Mesh) else { return Ok(()) };
@@ -273,13 +272,14 @@ impl Node {
         })
     }
 
-    /// The host's end of the link to the mesh.
+    /// Returns the host's end of the link to the mesh.
     pub(crate) fn host_link(&mut self) -> io::Result<Option<u32>> {
         let links = self.host.learn_links()?;
         Ok(links.into_iter().find(|link| link.name == self.names.gateway).map(|link| link.index))
     }
 
-    /// Ends a namespace. The device is removed first: the kernel would do it some time later.
+    /// Removes a namespace. Its device is deleted first, because the kernel would do that only
+    /// later.
     pub(crate) fn remove_sandbox(&mut self, name: &str) -> io::Result<()> {
         let group = self.names.group;
         let removed = self.sandboxes.enter(name, move || {
@@ -296,14 +296,14 @@ impl Node {
     }
 }
 
-/// Those that hold a port of another namespace while they are there.
+/// Returns `true` for the devices that hold a port in another namespace.
 fn is_device(name: &str) -> bool {
     name == link::VXLAN || link::TUNNELS.contains(&name)
 }
 
-/// Between host and mesh; what goes out is cut by the uplink's own size.
+/// The MTU between the host and the mesh. Outbound packets are limited by the uplink's own.
 const LINK_MTU: u32 = 65_535;
 
-/// How long a device of a namespace that is going away may be in the way.
+/// How long the device of a dying namespace may block the creation of a new one.
 const DEVICE_PATIENCE: Duration = Duration::from_secs(5);
 const DEVICE_RETRY: Duration = Duration::from_millis(20);

@@ -1,8 +1,7 @@
-//! Links of a container that were laid or claimed: brought up, found there, and led to.
+//! Activates a container's new links: brings them up, checks that they exist, and restores the
+//! routes to them.
 //!
-//! Owns: the moment between a pair of links and what goes through it.
-//! Does not know: which links a container should have.
-//! Invariant: when it has ended, our end is there and the kernel has seen the other one's carrier.
+//! Afterwards, Shoal's end exists and the kernel has noticed the other end's carrier.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -17,9 +16,8 @@ use crate::namespace::space::Space;
 use crate::node::Node;
 
 impl Node {
-    /// Brings the container's ends up, and what leads to those that were laid. Those that were
-    /// `claimed` are up; answered are those of them whose end of ours is not there: it went with
-    /// the namespace that it was in.
+    /// Brings up the container's ends, and the routes to the links that were just created. Claimed
+    /// links are already up. Returns those of them whose other end vanished with its namespace.
     pub(crate) fn set_up<'a>(
         &mut self,
         inside: &mut Space,
@@ -48,7 +46,7 @@ impl Node {
         Ok(lost)
     }
 
-    /// Lays links anew that were made ahead of time and went since then.
+    /// Recreates links that were prepared ahead of time and have vanished since.
     pub(crate) fn lay_lost(
         &mut self,
         lost: &[&LocalLink],
@@ -71,9 +69,9 @@ impl Node {
         Ok(())
     }
 
-    /// Our end was up before the other one. It drops what it should send until the kernel has seen
-    /// the carrier, which it does later by itself, or now when it is asked for the link (since
-    /// Linux 6.8). Answers whether our end is there.
+    /// Shoal's end came up first, so it drops packets until the kernel notices the carrier. That
+    /// happens later, or at once if the link is queried (since Linux 6.8). Returns whether Shoal's
+    /// end exists.
     fn settle_carrier(&mut self, end: &LocalLink) -> io::Result<bool> {
         if end.link.is_empty() {
             return Ok(true);
@@ -86,7 +84,7 @@ impl Node {
         Ok(space.index_of(&end.link)?.is_some())
     }
 
-    /// Restores the routes and neighbours that lead to a link that was laid again.
+    /// Restores the routes and neighbours of a link that was recreated.
     fn settle_link(&mut self, end: &LocalLink) -> io::Result<()> {
         let scope = end.network.map_or(Scope::Mesh, Scope::Overlay);
         let Some(wanted) = self.planner.wanted(scope) else { return Ok(()) };

@@ -1,8 +1,8 @@
-//! One network namespace under our control.
+//! Applies changes to one network namespace, and detects and repairs changes that others made to
+//! it.
 //!
-//! Owns: sockets inside it, its tables, and how changes are carried out and found missing.
-//! Does not know: what the namespace is for.
-//! Invariant: whatever happened to the namespace, a repair leaves it as wanted or answers an error.
+//! Whatever has happened to the namespace, a repair either restores the desired state or returns an
+//! error.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,7 +15,7 @@ use crate::kernel::nft::INET;
 use crate::kernel::nft::table::{NftSocket, Table, TableState, UNKNOWN};
 use crate::kernel::route::{self, ABSENT, PROTOCOL, RouteSocket, RouteTo, V4, V6};
 
-/// Sockets in one namespace. They stay there, whichever thread uses them.
+/// The sockets of one namespace. They stay in it, whichever thread uses them.
 #[derive(Debug)]
 pub(crate) struct Space {
     pub(crate) route: RouteSocket,
@@ -24,23 +24,23 @@ pub(crate) struct Space {
     /// A link of the changes that are carried out is not there; the list is a fresh one.
     missed: bool,
     filter: Option<Filter>,
-    /// Something failed half-way, or is not as it was left.
+    /// A change failed halfway, or something is not as it was left.
     doubtful: bool,
 }
 
-/// How much of a namespace is ours.
+/// How much of a namespace Shoal manages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// All of it.
     Own,
     /// One link and one table.
     Host { link: String },
-    /// A container's: addresses come without the route of their prefix.
+    /// A container's namespace, in which addresses get no route to their prefix.
     Container,
 }
 
 impl Kind {
-    /// In a namespace of our own nobody but the kernel makes routes.
+    /// In Shoal's own namespaces, only the kernel adds other routes.
     fn is_ours(&self, protocol: u8) -> bool {
         match self {
             Self::Own => protocol != libc::RTPROT_KERNEL,
@@ -49,25 +49,26 @@ impl Kind {
     }
 }
 
-/// Packet filter of a namespace, and the socket that tells of changes there.
+/// A namespace's nftables tables, and the socket that reports changes there.
 #[derive(Debug)]
 pub(crate) struct Filter {
     socket: NftSocket,
     changes: Socket,
     tables: Vec<InstalledTable>,
-    /// Input that the tables were made from, as text.
+    /// The inputs that the tables were built from, as text.
     reason: String,
-    /// Of the last look; nobody has changed a rule or element while it stays.
+    /// The ruleset's generation at the last check. No rule or element has changed while it stays
+    /// the same.
     generation: u32,
-    /// At that generation everything was as wanted.
+    /// At that generation, everything was as desired.
     certain: bool,
 }
 
-/// Tables that were made.
+/// The tables that were just created.
 #[derive(Clone, Copy, Debug, Default)]
 struct CreatedTables {
     count: usize,
-    /// The one with the elements among them.
+    /// They include the table that holds the elements.
     elements: bool,
 }
 
@@ -78,7 +79,7 @@ struct InstalledTable {
 }
 
 impl Filter {
-    /// Makes the tables that are not there, with all elements.
+    /// Creates the missing tables, with all their elements.
     fn install(&mut self, wanted: &DesiredState, surplus: Surplus) -> io::Result<CreatedTables> {
         let mut made = CreatedTables::default();
         for (number, installed) in self.tables.iter_mut().enumerate() {
@@ -103,7 +104,7 @@ impl Filter {
         Ok(made)
     }
 
-    /// Edits the elements. What somebody else changed since the last look shows at the next one.
+    /// Edits the elements. A concurrent change by someone else is noticed at the next check.
     pub(crate) fn edit(&mut self, edits: &[Edit]) -> io::Result<()> {
         if let Some(first) = self.tables.first().filter(|_| !edits.is_empty()) {
             self.generation = self.socket.edit(&first.table, edits, self.generation)?;
@@ -111,14 +112,14 @@ impl Filter {
         Ok(())
     }
 
-    /// A table that is another build's is looked at again.
+    /// A table from another build is checked again.
     fn note_certainty(&mut self) {
         self.certain = self.tables.iter().all(|table| table.print.is_some());
     }
 }
 
 impl Space {
-    /// In the namespace of the calling thread.
+    /// Opens the calling thread's namespace.
     pub(crate) fn open(kind: Kind) -> io::Result<Self> {
         let filter = match kind {
             Kind::Container => None,
@@ -135,8 +136,8 @@ impl Space {
         Ok(Self { route, kind, links: BTreeMap::new(), missed: false, filter, doubtful: true })
     }
 
-    /// The tables that the namespace should have; the first holds all elements. They are made when
-    /// `reason`, which says what they are made of, is another than before.
+    /// Sets the tables that the namespace should have, of which the first holds all elements.
+    /// `make` is called only if `reason`, which describes their inputs, has changed.
     pub(crate) fn set_tables(&mut self, reason: String, make: impl FnOnce() -> Vec<Table>) {
         if let Some(filter) = self.filter.as_mut().filter(|filter| filter.reason != reason) {
             let installed = |table| InstalledTable { table, print: None };
@@ -147,7 +148,7 @@ impl Space {
         }
     }
 
-    /// `true` if there is such a set, in a table of this name that anybody made.
+    /// Returns `true` if a table with this name has such a set, whoever created it.
     pub(crate) fn has_set(&mut self, table: &str, set: &str) -> io::Result<bool> {
         self.filter.as_mut().map_or(Ok(false), |filter| filter.socket.has_set(INET, table, set))
     }
@@ -163,7 +164,7 @@ impl Space {
         self.filter.as_mut().map(|filter| &mut filter.socket)
     }
 
-    /// Number of a link by name; `None`: it is not there.
+    /// Returns a link's index, or `None` if it does not exist.
     pub(crate) fn index(&mut self, name: &str) -> io::Result<Option<u32>> {
         if !self.links.contains_key(name) {
             self.learn_links()?;
@@ -176,7 +177,7 @@ impl Space {
         &self.links
     }
 
-    /// As [`Space::index`], but the kernel is asked once only, however many are missing.
+    /// Like [`Space::index`], but queries the kernel only once, however many links are missing.
     fn found(&mut self, name: &str) -> io::Result<Option<u32>> {
         if self.missed {
             return Ok(self.links.get(name).copied());
@@ -186,7 +187,7 @@ impl Space {
         Ok(found)
     }
 
-    /// As [`Space::index`], asked of the kernel.
+    /// Like [`Space::index`], but always queries the kernel.
     pub(crate) fn index_of(&mut self, name: &str) -> io::Result<Option<u32>> {
         let found = self.route.index_of(name)?;
         match found {
@@ -196,7 +197,7 @@ impl Space {
         Ok(found)
     }
 
-    /// A link got this name.
+    /// Records that a link has been renamed.
     pub(crate) fn note_name(&mut self, index: u32, name: &str) {
         self.links.retain(|_, known| *known != index);
         self.links.insert(name.to_owned(), index);
@@ -208,13 +209,14 @@ impl Space {
         Ok(links)
     }
 
-    /// The next repair compares everything.
+    /// Makes the next repair compare everything.
     pub(crate) fn doubt(&mut self) {
         self.doubtful = true;
         self.lose_certainty();
     }
 
-    /// `true` if somebody may have changed something since the last repair. Cheap, never waits.
+    /// Returns `true` if something may have changed since the last repair. It is cheap, and never
+    /// blocks.
     pub(crate) fn is_doubtful(&mut self) -> bool {
         if let Some(filter) = &mut self.filter {
             self.doubtful |= filter.changes.heard();
@@ -224,12 +226,12 @@ impl Space {
         self.doubtful
     }
 
-    /// Carries out changes to a namespace that is as it was left.
+    /// Applies changes, assuming that the namespace is as it was left.
     pub(crate) fn apply(&mut self, changes: &Changes) -> io::Result<()> {
         self.apply_after(Vec::new(), changes)
     }
 
-    /// As [`Space::apply`], with what else is to be there first.
+    /// Like [`Space::apply`], but sends the messages in `first` before the changes.
     pub(crate) fn apply_after(&mut self, first: Vec<Message>, changes: &Changes) -> io::Result<()> {
         let result = self.try_apply(first, changes);
         if result.is_err() {
@@ -255,8 +257,9 @@ impl Space {
         self.filter.as_mut().map_or(Ok(()), |filter| filter.edit(edits))
     }
 
-    /// Takes the tables apart from the routes: the kernel has a lock for each. Until they are
-    /// joined nobody listens, as many messages about our own routes say no more than one.
+    /// Separates the tables from the routes, so that they can be changed in parallel under the
+    /// kernel's separate locks. Notifications are off until they are joined again, since they would
+    /// only be about Shoal's own routes.
     pub(crate) fn part(&mut self) -> io::Result<Option<Filter>> {
         if let Some(filter) = &self.filter {
             filter.changes.leave(GROUPS)?;
@@ -269,8 +272,8 @@ impl Space {
         filter.changes.join(GROUPS)
     }
 
-    /// Lays some of very many routes that come one part after another; `hops` are those of the
-    /// parts before, and `all` says how many there are about.
+    /// Installs one batch of very many routes. `hops` are the nexthop objects of earlier batches,
+    /// and `all` is the approximate total.
     pub(crate) fn lay(
         &mut self,
         routes: Vec<(RouteKey, netplan::RouteTo)>,
@@ -285,7 +288,7 @@ impl Space {
         self.route.batch(additions, route::PRESENT)
     }
 
-    /// Makes those that many of the routes share, in a namespace that is ours.
+    /// Creates nexthop objects for hops that many routes share, in Shoal's own namespaces only.
     fn prepare(
         &mut self,
         hops: &mut Hops,
@@ -301,8 +304,8 @@ impl Space {
         hops.prepare(&mut self.route, routes.filter_map(|to| Some((index, to.via?))), least)
     }
 
-    /// Builds the messages that add the changes. Those for a link that is not there are left out
-    /// and have to wait for it.
+    /// Builds the messages for the additions. Those for a missing link are left out until it
+    /// exists.
     fn additions(&mut self, changes: &Changes, hops: &Hops) -> io::Result<Vec<Message>> {
         let mut all = Vec::new();
         for (name, net) in &changes.addresses {
@@ -366,7 +369,7 @@ impl Space {
         Ok(all)
     }
 
-    /// Compares everything with the kernel and makes it as wanted; answers how much differed.
+    /// Compares everything with the kernel, repairs it, and returns the number of differences.
     pub(crate) fn repair(&mut self, wanted: &DesiredState, surplus: Surplus) -> io::Result<usize> {
         let result = self.try_repair(wanted, surplus);
         self.doubtful = result.is_err();
@@ -416,7 +419,7 @@ impl Space {
         Ok(changes.len() + installed)
     }
 
-    /// There is no table yet, and much is to be put into it.
+    /// Returns `true` if there is no table yet, and it will have many elements.
     fn is_to_be_filled(&mut self, wanted: &DesiredState) -> io::Result<bool> {
         let Some(filter) = &mut self.filter else { return Ok(false) };
         let Some(first) = filter.tables.first() else { return Ok(false) };
@@ -424,7 +427,7 @@ impl Space {
         Ok(count > FILLED_MIN && !filter.socket.is_there(&first.table)?)
     }
 
-    /// Makes tables and routes side by side: the kernel has a lock for each.
+    /// Creates tables and routes in parallel, since the kernel has a lock for each.
     fn fill(&mut self, wanted: &DesiredState, surplus: Surplus) -> io::Result<usize> {
         let Some(mut filter) = self.part()? else { return Ok(0) };
         let (made, routed) = std::thread::scope(|scope| {
@@ -450,14 +453,14 @@ impl Space {
         }
     }
 
-    /// How a namespace differs from what is wanted.
+    /// Returns how the namespace differs from the desired state.
     pub(crate) fn differences(&mut self, wanted: &DesiredState) -> io::Result<Changes> {
         let mut observed = self.observe()?;
         observed.elements = self.observe_elements()?;
         Ok(wanted.changes_from(&observed, Surplus::Remove))
     }
 
-    /// The elements of one set of the first table; a table or set that is not there has none.
+    /// Reads one set of the first table. A missing table or set is empty.
     pub(crate) fn elements_of(&mut self, set: &str) -> io::Result<Elements> {
         let Some(filter) = &mut self.filter else { return Ok(Elements::new()) };
         let Some(first) = filter.tables.first() else { return Ok(Elements::new()) };
@@ -539,7 +542,7 @@ fn is_led(route: &route::Route) -> bool {
     route.kind == libc::RTN_UNICAST
 }
 
-/// Everything as additions; what leads to slots comes after the slots.
+/// Returns all elements as additions, with the slots before whatever refers to them.
 fn all_elements(wanted: &DesiredState) -> Vec<Edit> {
     let (mut slots, mut verdicts) = (Vec::new(), Vec::new());
     for (set, elements) in &wanted.elements {
@@ -555,8 +558,8 @@ fn all_elements(wanted: &DesiredState) -> Vec<Edit> {
     slots
 }
 
-/// Elements that take longer than a thread.
+/// This many elements take longer than starting a thread.
 const FILLED_MIN: usize = 2_000;
 
-/// Links, neighbours, addresses, routes and rules, of both families.
+/// The multicast groups for links, neighbours, addresses, routes and rules, of both families.
 const GROUPS: &[libc::c_int] = &[1, 3, 5, 7, 8, 9, 11, 19];

@@ -1,10 +1,8 @@
-//! Namespaces for containers, made ahead of time: that takes as long as all else together.
+//! Keeps a small pool of container namespaces that are created ahead of time, with their links.
 //!
-//! Owns: the thread that makes them, the few that wait, and their links.
-//! Does not know: who gets one, and what leads to it.
-//! Invariant: one that waits is held by descriptors only, so that it ends with the daemon, and its
-//! links with it; one that was made under other switches of the host than those of now, or for a
-//! network that is gone, is not given out.
+//! Creating a namespace takes as long as the rest of connecting a container. A pooled one is held
+//! only by descriptors, so it disappears with the daemon, along with its links. It is discarded if
+//! the host's sysctls have changed since, or if one of its networks is gone.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -24,8 +22,8 @@ use crate::namespace::space::{Kind, Space};
 use crate::namespace::{pair, resolver};
 use crate::node::Node;
 
-/// A namespace with its loopback up, a way to the resolver, and links to where its container will
-/// be connected.
+/// A namespace with loopback up, a DNS redirect, and links to the networks that its container is
+/// expected to join.
 #[derive(Debug)]
 pub(crate) struct Spare {
     pub(crate) namespace: OwnedFd,
@@ -34,24 +32,24 @@ pub(crate) struct Spare {
     pub(crate) links: Vec<PreparedPair>,
 }
 
-/// A pair of links that nobody uses yet.
+/// A veth pair that is not in use yet.
 #[derive(Clone, Debug)]
 pub(crate) struct PlannedPair {
-    /// `None`: to the mesh.
+    /// `None` for the link to the mesh.
     pub(crate) network: Option<NetworkId>,
     pub(crate) near: String,
-    /// Of the container's end.
+    /// The name of the container's end.
     pub(crate) name: String,
     pub(crate) mtu: u32,
 }
 
-/// The same, both ends up.
+/// A planned pair that has been created, with both ends up.
 #[derive(Debug)]
 pub(crate) struct PreparedPair {
     pub(crate) planned: PlannedPair,
-    /// The number of the container's end.
+    /// The index of the container's end.
     pub(crate) far: u32,
-    /// Its address, which the kernel chose.
+    /// Its MAC address, which the kernel chose.
     pub(crate) hardware: Hardware,
 }
 
@@ -60,17 +58,17 @@ pub(crate) struct Spares {
     host: OwnedFd,
     resolver_port: u16,
     inherited: SysctlDigest,
-    /// How often that was another.
+    /// How often the inherited sysctls have changed.
     age: u64,
     asked: SyncSender<Order>,
     delivered: Receiver<Delivery>,
-    /// Those that wait or are asked for, the oldest first.
+    /// The namespaces that are ready or ordered, oldest first.
     all: Vec<Waiting>,
-    /// Of the next order.
+    /// The number of the next order.
     number: u64,
-    /// The networks of the container before.
+    /// The networks of the previous container.
     last: Vec<NetworkId>,
-    /// Those of the one before it were the same.
+    /// The container before that had the same networks.
     repeated: bool,
 }
 
@@ -78,7 +76,7 @@ pub(crate) struct Spares {
 struct Waiting {
     number: u64,
     age: u64,
-    /// In the container's order; none: only the mesh.
+    /// In the container's order. If it is empty, there is only a link to the mesh.
     networks: Vec<NetworkId>,
     links: Vec<String>,
     spare: Option<Spare>,
@@ -87,7 +85,7 @@ struct Waiting {
 #[derive(Debug)]
 struct Order {
     number: u64,
-    /// With the namespaces of our ends.
+    /// Each with the namespace of Shoal's end.
     links: Vec<(PlannedPair, OwnedFd)>,
 }
 
@@ -98,8 +96,8 @@ struct Delivery {
 }
 
 impl Spares {
-    /// Makes them in the likeness of `host`. Without a thread for it each is made when it is asked
-    /// for.
+    /// Starts the thread that creates namespaces from `host`. If that fails, each is created on
+    /// demand.
     pub(crate) fn start(host: OwnedFd, resolver_port: u16) -> io::Result<Self> {
         let (made, delivered) = sync_channel(WAITING);
         let (asked, asks) = sync_channel::<Order>(WAITING);
@@ -141,7 +139,7 @@ impl Spares {
         })
     }
 
-    /// Takes notice of the host's switches.
+    /// Notices changes to the host's sysctls.
     pub(crate) fn look(&mut self) -> io::Result<()> {
         let inherited = enter(&self.host, || Ok(sysctl::inherited()))?;
         self.age += u64::from(inherited != self.inherited);
@@ -149,7 +147,7 @@ impl Spares {
         Ok(())
     }
 
-    /// Takes in what was made, and drops what is not as it should be any more.
+    /// Collects finished namespaces, and discards outdated ones.
     fn receive(&mut self) {
         while let Ok(Delivery { number, spare }) = self.delivered.try_recv() {
             let Some(at) = self.all.iter().position(|one| one.number == number) else { continue };
@@ -162,8 +160,8 @@ impl Spares {
         self.all.retain(|one| one.spare.is_none() || one.age == age);
     }
 
-    /// One that waits for a container on these networks, or for any, or else a new one, which has
-    /// no links.
+    /// Returns a pooled namespace for these networks, or a generic one, or else a new one without
+    /// links.
     fn take(&mut self, networks: &[NetworkId]) -> io::Result<Spare> {
         self.receive();
         let ready = |networks: &[NetworkId]| {
@@ -176,37 +174,37 @@ impl Spares {
         }
     }
 
-    /// A new one without links.
+    /// Creates a namespace without links.
     fn make(&self) -> io::Result<Spare> {
         enter(&self.host, || Spare::make(self.resolver_port))
     }
 
-    /// Our ends of all that wait or are on their way.
+    /// Returns Shoal's ends of the links of all ready and ordered namespaces.
     pub(crate) fn links(&self) -> impl Iterator<Item = &String> {
         self.all.iter().flat_map(|one| &one.links)
     }
 
-    /// Keeps those only whose networks all are there.
+    /// Keeps only the namespaces whose networks all still exist.
     pub(crate) fn keep(&mut self, is_there: impl Fn(NetworkId) -> bool) {
         self.all.retain(|one| one.networks.iter().all(|network| is_there(*network)));
     }
 
-    /// Nothing is on its way.
+    /// Returns `true` if no order is outstanding.
     #[cfg(test)]
     pub(crate) fn are_ready(&mut self) -> bool {
         self.receive();
         self.all.iter().all(|one| one.spare.is_some())
     }
 
-    /// A container on these networks came. After two alike the next is expected to be so too.
+    /// Records a container's networks. After two equal ones in a row, a third is expected.
     fn note(&mut self, networks: Vec<NetworkId>) {
         self.receive();
         self.repeated = networks == self.last;
         self.last = networks;
     }
 
-    /// For which networks one more is to be made, if one is missing; one is always for any. What
-    /// was made for others than those of late makes room.
+    /// Returns the networks to prepare another namespace for, if one is missing. One is always
+    /// generic, and those for networks that were not used recently are evicted.
     fn missing(&mut self) -> Option<Vec<NetworkId>> {
         let next = if self.repeated { self.last.clone() } else { Vec::new() };
         let others = self.all.iter().filter(|one| !one.networks.is_empty()).count();
@@ -222,7 +220,7 @@ impl Spares {
         Some(if is_one_for_any { next } else { Vec::new() })
     }
 
-    /// Has one more made; answers whether there is somebody who does it.
+    /// Orders another namespace, and returns `false` if there is no thread to create it.
     fn ask(&mut self, networks: Vec<NetworkId>, links: Vec<(PlannedPair, OwnedFd)>) -> bool {
         self.number += 1;
         let near = links.iter().map(|(planned, _)| planned.near.clone()).collect();
@@ -238,9 +236,8 @@ impl Spares {
 }
 
 impl Node {
-    /// Has as many namespaces made ahead of time as are missing, after a container on such
-    /// networks. Not while a container waits: the kernel has one lock for the links of all
-    /// namespaces.
+    /// Refills the pool after a container on these networks. This must not run while a container is
+    /// waiting, because the kernel has a single lock for the links of all namespaces.
     pub(crate) fn replace_spares(&mut self, networks: Vec<NetworkId>) {
         // What cannot be made is asked for again after the next container only.
         self.spares.note(networks);
@@ -252,7 +249,7 @@ impl Node {
         }
     }
 
-    /// As a container on these networks has them, the one to the mesh last.
+    /// Plans the links of a container on these networks, with the one to the mesh last.
     fn plan_links(&mut self, networks: &[NetworkId]) -> Vec<(PlannedPair, OwnedFd)> {
         let mut links = Vec::new();
         let all = networks.iter().map(|network| Some(*network)).chain([None]);
@@ -273,7 +270,7 @@ impl Node {
         links
     }
 
-    /// The networks of a container whose links can be made ahead of time, in its order.
+    /// Returns a container's networks in order, if its links can be created ahead of time.
     pub(crate) fn plannable(&self, wanted: &ContainerNetwork) -> Vec<NetworkId> {
         let all: Vec<NetworkId> = wanted.attachments.iter().map(|one| one.network).collect();
         let once: BTreeSet<&NetworkId> = all.iter().collect();
@@ -285,7 +282,7 @@ impl Node {
         if all_are && all.len() <= NETWORKS_MAX { all } else { Vec::new() }
     }
 
-    /// A namespace for a container that has none and needs one of its own.
+    /// Returns a namespace for a container that needs its own and has none yet.
     pub(crate) fn new_namespace(&mut self, wanted: &ContainerNetwork) -> io::Result<Option<Spare>> {
         if first_network(wanted) == Some(NetworkId::HOST) || self.containers.is_mounted(&wanted.id)
         {
@@ -297,7 +294,7 @@ impl Node {
         spare.map(Some)
     }
 
-    /// The namespace of a container; on the network of the host it is the host's.
+    /// Returns a container's namespace, which is the host's for the network `host`.
     pub(crate) fn ensure_namespace(
         &mut self,
         wanted: &ContainerNetwork,
@@ -313,8 +310,8 @@ impl Node {
         Ok(())
     }
 
-    /// Gives a container the links that were made with its namespace; answers which of its own
-    /// they are. What it has no use for goes.
+    /// Gives a container the links that came with its namespace, and returns which of its own they
+    /// are. Unneeded ones are deleted.
     pub(crate) fn claim<'a>(
         &mut self,
         prepared: Vec<PreparedPair>,
@@ -365,7 +362,7 @@ impl Spare {
         }
     }
 
-    /// Its link to a network, or to the mesh.
+    /// Returns its link to a network, or to the mesh.
     pub(crate) fn link(&self, network: Option<NetworkId>) -> Option<&PreparedPair> {
         self.links.iter().find(|one| one.planned.network == network)
     }
@@ -380,7 +377,7 @@ const LOOPBACK: u32 = 1;
 
 const WAITING: usize = 4;
 
-/// Of a container whose links are made ahead of time.
+/// Links are created ahead of time only for containers with at most this many networks.
 const NETWORKS_MAX: usize = 4;
 
 const STACK_BYTES: usize = 128 * 1024;
@@ -404,7 +401,7 @@ mod tests {
         Spares::start(host.try_clone().unwrap(), 61_053).unwrap()
     }
 
-    /// Asks for one with links to those namespaces, and awaits it.
+    /// Orders a namespace with links to these namespaces, and waits for it.
     fn ask(spares: &mut Spares, networks: &[NetworkId], places: &[(Option<NetworkId>, &OwnedFd)]) {
         let number = spares.number + 1;
         let planned = |(at, (network, place)): (usize, &(Option<NetworkId>, &OwnedFd))| {

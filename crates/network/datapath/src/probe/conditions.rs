@@ -1,7 +1,6 @@
-//! What is wrong with the network of this node, in words.
+//! Describes this node's network problems as conditions.
 //!
-//! Owns: looking for it. Does not know: who reads it.
-//! Invariant: a condition stands as long as its cause, and has the same words each time.
+//! A condition lasts as long as its cause, and keeps the same wording.
 
 use std::io;
 
@@ -13,7 +12,7 @@ use crate::namespace::persistent::enter;
 use crate::node::Node;
 
 impl Node {
-    /// Everything that is wrong now.
+    /// Returns all current problems.
     pub(crate) fn conditions(&mut self) -> io::Result<Vec<Condition>> {
         let unavailable = self.planner.unavailable().intersection(self.planner.bindings());
         let mut ports: Vec<PortBinding> = unavailable.copied().collect();
@@ -76,5 +75,5 @@ fn words(binding: &PortBinding) -> String {
     }
 }
 
-/// Beyond it new connections are lost sooner or later.
+/// If conntrack is fuller than this, new connections will soon be dropped.
 const TRACKED_PERCENT_MAX: u64 = 80;

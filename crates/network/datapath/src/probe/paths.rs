@@ -1,9 +1,7 @@
-//! The watch over the paths to this node's peers, and measurements on request.
+//! Runs the probes of the paths to this node's peers, both continuously and on request.
 //!
-//! Owns: sockets for probes, the loops around the pure decisions.
-//! Does not know: what a silent peer means for anybody.
-//! Invariant: a namespace has one socket for the watch, opened when it is first needed; a socket
-//! whose device is gone is opened anew.
+//! `netplan` decides what to probe, and this module does the I/O. Each namespace has one monitoring
+//! socket, which is opened on first use and reopened if its device is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,7 +21,7 @@ use crate::node::Node;
 use crate::probe::question::{Asker, ProbeSocket};
 use crate::{DataPath, failed};
 
-/// Peers that do not answer by now.
+/// The peers that currently do not reply.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Silence {
     /// Their numbers.
@@ -32,7 +30,7 @@ pub struct Silence {
     pub watched: usize,
 }
 
-/// State that the watch over paths shares with those who ask about it.
+/// The state that the path monitor shares with its readers.
 #[derive(Debug)]
 pub(crate) struct Paths {
     pub(crate) peers: watch::Sender<AllPeers>,
@@ -53,7 +51,7 @@ impl Paths {
 }
 
 impl Node {
-    /// A socket for probes in the namespace of a network; `None`: there is no device yet.
+    /// Opens a probe socket in a network's namespace. Returns `None` if it has no device yet.
     fn open_probe(&mut self, scope: Scope) -> io::Result<Option<ProbeSocket>> {
         let Some(space) = self.spaces.get_mut(&scope) else { return Ok(None) };
         let Some(device) = space.index_of(link::VXLAN)? else { return Ok(None) };
@@ -64,25 +62,25 @@ impl Node {
 }
 
 impl DataPath {
-    /// Peers that do not answer, as they are watched.
+    /// Watches the peers that do not reply.
     #[must_use]
     pub fn silence(&self) -> watch::Receiver<Silence> {
         self.inner.paths.silence.subscribe()
     }
 
-    /// Paths that something is wrong with.
+    /// Watches the paths that have a problem.
     #[must_use]
     pub fn bad_paths(&self) -> watch::Receiver<Vec<BadPath>> {
         self.inner.paths.bad.subscribe()
     }
 
-    /// Sets whether silence of peers is to be noticed as soon as it can be.
+    /// Sets whether silent peers should be noticed as quickly as possible.
     pub fn set_alert(&self, alert: bool) {
         self.inner.paths.alert.send_replace(alert);
     }
 
-    /// Keeps new connections from these peers, by number, and from no others. The update has the
-    /// tasks whose part in new connections has changed.
+    /// Keeps new connections away from exactly these peers, by number. The returned update lists
+    /// the tasks whose availability changed.
     pub async fn set_suspected(
         &self,
         suspected: BTreeSet<u32>,
@@ -93,7 +91,7 @@ impl DataPath {
         Ok(update)
     }
 
-    /// Watches the paths until told to stop.
+    /// Monitors the paths until shutdown.
     pub async fn watch_peers(&self, shutdown: impl Future<Output = ()> + Send) {
         let mut shutdown = std::pin::pin!(shutdown);
         let mut watcher = Watcher {
@@ -137,7 +135,7 @@ impl DataPath {
         Ok(NetworkCheck { network, problems, paths, strangers })
     }
 
-    /// The other nodes of a network.
+    /// Returns the other nodes of a network.
     pub(crate) fn peers_of(&self, network: NetworkId) -> Vec<NodeId> {
         let all = self.inner.paths.peers.borrow();
         let peers = all.values().find(|peers| peers.network == network);
@@ -188,13 +186,13 @@ impl DataPath {
     }
 }
 
-/// The watch while it runs.
+/// The running path monitor.
 struct Watcher {
     path: DataPath,
     begun: Instant,
     watch: Arc<Mutex<Watch>>,
     askers: BTreeMap<Scope, (Arc<Asker>, AbortHandle)>,
-    /// One for each socket; they end with the watch.
+    /// One task per socket. They stop with the monitor.
     readers: JoinSet<()>,
 }
 
@@ -229,7 +227,7 @@ impl Watcher {
         }
     }
 
-    /// `false`: there is no way to ask on this network.
+    /// Returns `false` if this network cannot be probed.
     async fn ask_one(&mut self, probe: &Probe) -> bool {
         if !self.askers.contains_key(&probe.scope) && !self.open(probe.scope).await {
             return false;
@@ -292,8 +290,8 @@ pub(crate) fn set_if_other<T: PartialEq>(sender: &watch::Sender<T>, now: T) {
     });
 }
 
-/// How many rounds of questions one judgement waits for.
+/// How many rounds of probes are sent between two evaluations.
 const TICKS_PER_JUDGEMENT: u32 = 5;
 
-/// Of all stages of a measurement, with room for a busy node.
+/// Covers all stages of a measurement, with a margin for a busy node.
 const MEASURE_LIMIT: Duration = Duration::from_secs(20);

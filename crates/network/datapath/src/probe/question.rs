@@ -1,9 +1,7 @@
-//! Questions to the kernels of peers, from inside a network's namespace.
+//! Sends ICMPv6 echo requests to the kernels of peers, from inside a network's namespace.
 //!
-//! Owns: a socket for ICMPv6 echo in one namespace, and its packets.
-//! Does not know: who is asked when, and what the answers mean.
-//! Invariant: a question goes the way of containers' packets, through the VXLAN device; an answer
-//! counts when it comes from that device, to this socket, with this process's own token.
+//! A probe takes the same path as the containers' packets, through the VXLAN device. A reply counts
+//! only if it arrives on that device and carries this socket's token.
 
 use std::io;
 use std::net::Ipv6Addr;
@@ -21,23 +19,22 @@ use crate::kernel::netlink::set_option;
 #[derive(Debug)]
 pub(crate) struct ProbeSocket {
     fd: OwnedFd,
-    /// Number of the VXLAN device.
+    /// The index of the VXLAN device.
     link: u32,
     token: u64,
     begun: Instant,
 }
 
-/// An answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Echo {
     pub(crate) number: u32,
-    /// Of the whole packet.
+    /// The size of the whole packet.
     pub(crate) size: u32,
     pub(crate) round_us: u64,
 }
 
 impl ProbeSocket {
-    /// In the namespace of the calling thread, which has the device with this number.
+    /// Opens a socket in the calling thread's namespace, on the device with this index.
     pub(crate) fn open(link: u32, token: u64) -> io::Result<Self> {
         let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
         // SAFETY: socket takes no pointers.
@@ -59,7 +56,7 @@ impl ProbeSocket {
         Ok(Self { fd, link, token, begun: Instant::now() })
     }
 
-    /// Asks the node with this number; the packet has so many bytes, at least [`SMALL_BYTES`].
+    /// Probes the node with this number, using a packet of `size` bytes, at least [`SMALL_BYTES`].
     pub(crate) fn send(&self, number: u32, size: u32) -> io::Result<()> {
         let mut packet = vec![0; (size.max(SMALL_BYTES) - IP_HEADER_BYTES) as usize];
         packet[0] = ECHO_REQUEST;
@@ -91,7 +88,7 @@ impl ProbeSocket {
         }
     }
 
-    /// The next answer to a question of this socket; `None`: there is none now.
+    /// Returns the next reply to this socket's probes, or `None` if there is none yet.
     pub(crate) fn receive(&self) -> io::Result<Option<Echo>> {
         let mut buffer = [0; 24];
         loop {
@@ -126,7 +123,7 @@ impl ProbeSocket {
         }
     }
 
-    /// When the question was asked.
+    /// Returns when the probe was sent.
     fn parse(&self, packet: &[u8; 24], count: usize) -> Option<u64> {
         let long = |at: usize| packet[at..].first_chunk().copied().map(u64::from_be_bytes);
         let ours = count >= packet.len() && packet[0] == ECHO_REPLY && long(8) == Some(self.token);
@@ -144,7 +141,7 @@ impl AsRawFd for ProbeSocket {
     }
 }
 
-/// A socket whose answers are waited for.
+/// A probe socket whose replies can be awaited.
 #[derive(Debug)]
 pub(crate) struct Asker(AsyncFd<ProbeSocket>);
 
@@ -165,7 +162,7 @@ impl Asker {
         self.0.get_ref().send(number, size)
     }
 
-    /// The next answers, at least one.
+    /// Waits for at least one reply.
     pub(crate) async fn answers(&self) -> io::Result<Vec<Echo>> {
         loop {
             let mut ready = self.0.readable().await?;
@@ -192,8 +189,8 @@ const ICMP6_FILTER: libc::c_int = 1;
 const PMTUDISC_PROBE: libc::c_int = 3;
 const IP_HEADER_BYTES: u32 = 40;
 
-/// Answers of a second, of the largest size.
+/// Enough for one second of replies of the largest size.
 const RECEIVE_BYTES: libc::c_int = 1 << 20;
 
-/// Answers taken at once.
+/// How many replies are read at once.
 const ANSWERS_MAX: usize = 256;

@@ -1,7 +1,6 @@
-//! Hosts that send packets of a network without being one of its nodes.
+//! Lists the hosts that have sent packets for a network without being one of its nodes.
 //!
-//! Owns: reading what the rules remembered of them. Does not know: why they send.
-//! Invariant: what is read here was dropped.
+//! The firewall dropped those packets, and remembered their senders in a set.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -13,7 +12,7 @@ use crate::firewall::tables::host::{STRANGERS4, STRANGERS6};
 use crate::node::Node;
 
 impl Node {
-    /// Their addresses, of the last minute.
+    /// Returns their addresses from the last minute.
     pub(crate) fn strangers(&mut self, network: NetworkId) -> io::Result<Vec<IpAddr>> {
         let part = match self.scope_of(network) {
             Scope::Overlay(id) => self.planner.network(id),
@@ -30,7 +29,7 @@ impl Node {
     }
 }
 
-/// Of a key with this network's number.
+/// Returns the address in a key if it has this VNI.
 fn address_of(key: &[u8], vni: u32) -> Option<IpAddr> {
     let (address, number) = key.split_at_checked(key.len().checked_sub(4)?)?;
     if number[..3] != vni.to_be_bytes()[1..] {

@@ -1,8 +1,7 @@
-//! What this node tells the managers of its data path.
+//! Describes this node's underlay to the managers: the MTU of its data path address, and the
+//! networks that the host has routes to.
 //!
-//! Owns: the size of packets on the link that has an address, and the networks that the host has
-//! routes to. Does not know: what the managers make of it.
-//! Invariant: links and routes of our own are not among them.
+//! Shoal's own links and routes are left out.
 
 use std::io;
 use std::net::IpAddr;
@@ -36,7 +35,7 @@ impl Node {
     }
 }
 
-/// Neither a default route nor one to the neighbours of a single link.
+/// Returns `false` for a default route and for link-local routes.
 fn leads_somewhere(net: IpNet) -> bool {
     let link_local = match net.addr() {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_multicast(),

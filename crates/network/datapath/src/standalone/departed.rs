@@ -1,8 +1,8 @@
-//! Addresses and links that standalone containers left behind on the node's own networks.
+//! Remembers the addresses that stopped standalone containers had on local networks, and deletes
+//! their links in the background.
 //!
-//! Owns: who had which address last, and the thread that deletes their links.
-//! Does not know: which addresses are free. Invariant: a link goes even when another container
-//! keeps its namespace alive, and before its address is on the bridge again.
+//! A link is deleted even if another container keeps its namespace alive, and always before its
+//! address is used on the bridge again.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,16 +17,16 @@ use crate::kernel::route::RouteSocket;
 use crate::namespace::persistent::enter;
 use crate::node::Node;
 
-/// Addresses that are remembered, and links that wait: as many as a bridge has ports.
+/// The limit for remembered addresses and for queued links. A bridge has this many ports.
 const DEPARTED_MAX: usize = 1_024;
-/// Links are gathered this long: deleting many takes the kernel as long as deleting one.
+/// How long links are collected, since the kernel deletes many as fast as one.
 const GATHERING: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Default)]
 pub(crate) struct Departed {
     leases: BTreeMap<(NetworkId, IpAddr), Lease>,
     count: u64,
-    /// The thread ends when this is dropped.
+    /// The thread exits when this is dropped.
     deleter: Option<SyncSender<u32>>,
 }
 
@@ -42,7 +42,7 @@ impl Departed {
         self.leases.contains_key(&(network, address))
     }
 
-    /// Addresses that a container of this name had last, and nobody since.
+    /// Returns the addresses that a container with this name was the last to use.
     pub(super) fn last_of(&self, network: NetworkId, container: &str) -> LocalLink {
         let own = self
             .leases
@@ -58,7 +58,7 @@ impl Departed {
         last
     }
 
-    /// Forgets the last holders of a new link's addresses; returns the names of their links.
+    /// Forgets the previous users of a new link's addresses, and returns the names of their links.
     pub(crate) fn take_over(&mut self, end: &LocalLink) -> Vec<String> {
         let leases =
             end.addresses().filter_map(|address| self.leases.remove(&(end.network?, address)));
@@ -84,7 +84,7 @@ impl Departed {
 }
 
 impl Node {
-    /// Remembers the addresses of a container that was detached, and has its links deleted.
+    /// Remembers a detached container's addresses, and queues its links for deletion.
     pub(super) fn note_departure(&mut self, container: &LocalContainer) -> io::Result<()> {
         let name = container.names.first().map_or("", String::as_str);
         for end in &container.links {

@@ -1,9 +1,8 @@
-//! The last step of a published port, inside a standalone container.
+//! Translates traffic for a published port to the container's own address, inside a standalone
+//! container's namespace.
 //!
-//! Owns: leading what comes by the mesh to the container's own address, and answers back there.
-//! Does not know: which ports are published.
-//! Invariant: a program that listens on the address of its host name is reached, as with docker;
-//! translations that the container makes itself go first, and their answers find back too.
+//! As with Docker, this reaches a process that listens only on the address of its host name. The
+//! container's own NAT rules run first, and replies still return through the mesh.
 
 use std::io;
 use std::net::Ipv4Addr;
@@ -22,7 +21,7 @@ use crate::node::Node;
 const REPLY: u8 = 1;
 
 impl Node {
-    /// Does nothing for a task, or for a container without ports.
+    /// Does nothing for a task, or for a container without published ports.
     pub(crate) fn lead_inbound(
         &self,
         container: &LocalContainer,

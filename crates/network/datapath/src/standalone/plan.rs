@@ -1,8 +1,7 @@
-//! The links that a standalone container should have.
+//! Plans the links of a standalone container: their addresses and names, and whether it needs one
+//! to the mesh.
 //!
-//! Owns: their addresses and names, and whether one leads to the mesh.
-//! Does not know: how a link is laid. Invariant: nothing is changed in the kernel, and what the
-//! container has is kept wherever it is as asked for.
+//! Nothing is changed in the kernel here. Existing links are kept wherever they match the request.
 
 use std::io;
 
@@ -14,7 +13,7 @@ use crate::kernel::devices;
 use crate::namespace::container::free_interface;
 use crate::node::Node;
 
-/// Not `ethN`: those are numbered by the container's networks, as with docker.
+/// Not `ethN`, because those are numbered by the container's networks, as in Docker.
 const MESH_INTERFACE: &str = "mesh0";
 
 impl Node {
@@ -37,7 +36,8 @@ impl Node {
         Ok(plan)
     }
 
-    /// Adds the link to the mesh where ports need it, or an overlay network has the default route.
+    /// Adds the link to the mesh if published ports need it, or if an overlay network has the
+    /// default route.
     pub(super) fn plan_way_out(
         &mut self,
         plan: &mut LocalContainer,
@@ -64,7 +64,7 @@ impl Node {
         Ok(())
     }
 
-    /// Fills in addresses and the name of our end.
+    /// Fills in the addresses and the name of Shoal's end.
     fn place(
         &mut self,
         name: &str,
@@ -127,7 +127,7 @@ impl Node {
     }
 }
 
-/// Gives each link the name that was asked for, or that it has, or the first free `ethN`.
+/// Gives each link its requested name, its current name, or the first free `ethN`.
 fn name_interfaces(plan: &mut LocalContainer, known: &LocalContainer) -> Result<(), Fault> {
     for end in plan.links.iter_mut().filter(|end| end.interface.is_empty()) {
         end.interface =
@@ -147,7 +147,7 @@ fn name_interfaces(plan: &mut LocalContainer, known: &LocalContainer) -> Result<
     Ok(())
 }
 
-/// `true` if the kernel holds the same for both; names and priorities may differ.
+/// Returns `true` if both are the same in the kernel. Names and priorities may differ.
 pub(super) fn is_same_link(a: &LocalLink, b: &LocalLink) -> bool {
     (a.network, &a.interface, a.v4, a.v6, a.hardware)
         == (b.network, &b.interface, b.v4, b.v6, b.hardware)

@@ -1,8 +1,8 @@
-//! Ports of the node for a standalone container.
+//! Chooses the host ports of a standalone container, with Docker's error messages for ports that
+//! are taken.
 //!
-//! Owns: the choice from a range, and docker's words for a port that cannot be had.
-//! Does not know: how packets get there. Invariant: ports are chosen under the gate, so two
-//! containers never get the same; a container keeps those that it has.
+//! Ports are chosen under the data path's lock, so two containers never get the same one. A
+//! container keeps the ports that it has.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
@@ -14,14 +14,14 @@ use types::{PortBinding, PortProtocol};
 use crate::namespace::persistent::enter;
 use crate::node::Node;
 
-/// A port of a container that is to be published.
+/// A container's port to publish.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PortRequest {
     pub protocol: PortProtocol,
     pub target: u16,
-    /// `None`: all addresses of the host.
+    /// `None` means all addresses of the host.
     pub host: Option<IpAddr>,
-    /// Range on the host of which one port is taken; both zero: any.
+    /// The range of host ports to choose one from. If both ends are zero, any port will do.
     pub first: u16,
     pub last: u16,
 }
@@ -68,7 +68,7 @@ impl Node {
         Ok(all)
     }
 
-    /// The first free port from that of `plan` up to `last`.
+    /// Returns the first free port from that of `plan` up to `last`.
     fn choose_port(
         &self,
         mut plan: HostPortPlan,

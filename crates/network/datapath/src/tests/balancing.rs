@@ -1,4 +1,5 @@
-//! Networks with virtual addresses and without: what is tracked, and how one becomes the other.
+//! Tests connection tracking on networks with and without virtual IPs, and the switch from one to
+//! the other.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -34,7 +35,7 @@ struct Talk {
     _programs: Server,
 }
 
-/// One task on each of two hosts, on a network where nothing is balanced.
+/// Starts one task on each of two hosts, on a network without load balancing.
 async fn talk(lab: &mut Lab, service: Option<ServiceId>) -> Talk {
     lab.add_task(1, 0, 10, None);
     lab.add_task(1, 1, 20, service);

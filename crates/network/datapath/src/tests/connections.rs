@@ -1,4 +1,4 @@
-//! Connections that outlive changes, and those that are waited for.
+//! Tests that connections survive changes, and connection draining.
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::os::fd::OwnedFd;
@@ -13,7 +13,7 @@ use crate::kernel::netlink::Socket;
 use crate::kernel::tracking::{Connection, tcp_to};
 use crate::namespace::persistent::enter;
 
-/// TCP connections tracked in a namespace that were led to an address.
+/// Lists the TCP connections in a namespace that were balanced to an address.
 fn tracked(namespace: &OwnedFd, server: IpAddr) -> Vec<Connection> {
     enter(namespace, move || tcp_to(&mut Socket::open(libc::NETLINK_NETFILTER)?, &[server].into()))
         .unwrap()

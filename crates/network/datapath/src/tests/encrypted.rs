@@ -1,5 +1,5 @@
-//! Hosts whose tunnels are served by the real engine, in place of the process that hosts it, and an
-//! ear on the wire between them.
+//! Test fixtures for encrypted networks: hosts that run real tunnel engines instead of netd, and a
+//! packet capture on the link between them.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -24,15 +24,15 @@ use crate::{
     EncryptionMode, NetworkOptions, PeerObservation, Tunnel, TunnelKey, TunnelObservation,
 };
 
-/// Of every encrypted network here.
+/// The MTU of every encrypted network in these tests.
 pub(super) const MTU: u32 = 1370;
 
-/// The keys of one host, and the engines that serve its tunnels.
+/// One host's keys, and the engines that run its tunnels.
 pub(super) struct Keeper {
     dir: tempfile::TempDir,
     private: BTreeMap<u32, PrivateKey>,
     engines: BTreeMap<u32, (Engine, u64)>,
-    /// Nobody serves.
+    /// No engine is running.
     pub(super) is_dead: bool,
 }
 
@@ -42,7 +42,7 @@ impl Keeper {
         Self { dir, private: BTreeMap::new(), engines: BTreeMap::new(), is_dead: false }
     }
 
-    /// A key of the next generation.
+    /// Generates a key of the given generation.
     pub(super) fn make(&mut self, generation: u32) {
         let key = PrivateKey::generate().unwrap();
         std::fs::write(self.path(generation), STANDARD.encode(*key.to_bytes())).unwrap();
@@ -70,7 +70,7 @@ impl Keeper {
         self.keys().into_iter().map(|(generation, key)| (generation, key.public)).collect()
     }
 
-    /// Serves what is asked for, and says what is seen.
+    /// Runs the requested tunnels, and reports their state.
     pub(super) async fn serve(&mut self, host: &Host) {
         let wanted = host.path.tunnels().borrow().clone();
         self.engines.retain(|generation, (_, inode)| {
@@ -106,7 +106,7 @@ impl Keeper {
     }
 }
 
-/// Before it has anything to encrypt.
+/// Call this before the host has anything to encrypt.
 pub(super) async fn force_user_space(host: &mut Host) {
     let options = host_options(host.dir.path(), &format!("h{}", host.number), Some(host.address));
     let options = NetworkOptions { encryption: EncryptionMode::UserSpace, ..options };
@@ -126,8 +126,8 @@ fn start(host: &Host, tunnel: &Tunnel, key: &PrivateKey) -> Engine {
     Engine::start(key, tun, socket, options).unwrap()
 }
 
-/// The port may be held for a moment by a program that another test starts: from its fork until its
-/// exec it has a copy of every descriptor, that of an engine that has just ended among them.
+/// The port may be held briefly by a process that another test spawns. Between its fork and its
+/// exec, it has a copy of every descriptor, including that of an engine that has just stopped.
 fn open_socket(at: SocketAddr) -> std::io::Result<tunnel::Socket> {
     let limit = Instant::now() + Duration::from_secs(5);
     loop {
@@ -169,7 +169,7 @@ pub(super) fn add_encrypted(lab: &mut Lab, number: u8) -> NetworkId {
     network
 }
 
-/// As it is told, with everybody's keys.
+/// Returns the update for one host, with everyone's keys.
 pub(super) fn told(lab: &Lab, keepers: &[Keeper], host: usize) -> NetworkMapUpdate {
     let mut update = lab.told(host);
     for peer in &mut update.peers {
@@ -180,7 +180,7 @@ pub(super) fn told(lab: &Lab, keepers: &[Keeper], host: usize) -> NetworkMapUpda
     update
 }
 
-/// Tells all hosts what all are to know, serves them, and waits until each has heard of each.
+/// Updates all hosts, runs their tunnels, and waits until each knows the others.
 pub(super) async fn settle(lab: &Lab, keepers: &mut [Keeper]) {
     for (index, host) in lab.hosts.iter().enumerate() {
         host.path.set_keys(keepers[index].keys()).await.unwrap();
@@ -231,7 +231,7 @@ pub(super) fn keepers(lab: &Lab) -> Vec<Keeper> {
     lab.hosts.iter().map(keeper).collect()
 }
 
-/// Everything that passes on the wire, until it is dropped.
+/// Captures all traffic on the link until it is dropped.
 pub(super) struct Ear {
     stop: Arc<AtomicBool>,
     heard: Arc<Mutex<CapturedTraffic>>,
@@ -244,9 +244,9 @@ pub(super) struct CapturedTraffic {
     pub(super) frames: usize,
     /// Datagrams to ports of encrypted networks.
     pub(super) encrypted: usize,
-    /// VXLAN in clear, by identifier.
+    /// The unencrypted VXLAN packets, by VNI.
     pub(super) clear: BTreeMap<u32, usize>,
-    /// All bytes, for those who look for a word.
+    /// All bytes, to search for a word in.
     bytes: Vec<u8>,
 }
 
@@ -278,7 +278,7 @@ impl CapturedTraffic {
 }
 
 impl Ear {
-    /// On every link of a namespace.
+    /// Captures on every link of a namespace.
     pub(super) fn start(namespace: &OwnedFd) -> Self {
         let socket = enter(namespace, || {
             let all = (libc::ETH_P_ALL as u16).to_be();
@@ -397,7 +397,7 @@ impl Pair {
         answer.as_deref().ok() == Some(&format!("{PLAIN_WORD} 10.0.2.10"))
     }
 
-    /// Nothing arrives, for as long as a few attempts take.
+    /// Checks that nothing arrives during several attempts.
     pub(super) fn nothing_passes(&self) -> bool {
         (0..3).all(|_| {
             let from = self.client.try_clone().unwrap();
@@ -458,7 +458,7 @@ impl Flow {
         self.received.load(Ordering::Relaxed)
     }
 
-    /// Sent and received.
+    /// Returns how many datagrams were sent and received.
     pub(super) fn end(mut self) -> (usize, usize) {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
@@ -468,7 +468,8 @@ impl Flow {
     }
 }
 
-/// Every host learns of the new keys, one after another; then old ones go as they may.
+/// Gives the new keys to one host after another, and then drops old keys as soon as that is
+/// allowed.
 pub(super) async fn rotate(lab: &Lab, keepers: &mut [Keeper], skew: Duration) {
     for index in 0..keepers.len() {
         keepers[index].make(2);

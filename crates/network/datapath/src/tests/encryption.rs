@@ -1,4 +1,4 @@
-//! Encrypted networks: that they work, and that nothing of them is ever in clear.
+//! Tests that encrypted networks work, and that none of their traffic is ever sent in the clear.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
@@ -102,7 +102,7 @@ fn without_an_engine_nothing_passes_and_nothing_is_in_clear() {
     });
 }
 
-/// Where the packets of a network go to a peer.
+/// Changes where a network's packets for a peer are sent.
 fn point(sandbox: &OwnedFd, peer: u32, at: IpAddr) {
     enter(sandbox, move || {
         let mut socket = RouteSocket::open()?;
@@ -185,7 +185,7 @@ fn packets_in_clear_are_not_taken_and_are_said() {
     });
 }
 
-/// Makes the device of a network by hand, in the namespace of the host.
+/// Creates a network's device in the host's namespace.
 fn make_by_hand(lab: &Lab, host: usize, local: IpAddr) {
     let own = &lab.hosts[host];
     let inside = sandbox(lab, host, &network(1).to_string());

@@ -1,4 +1,4 @@
-//! Firewalls of others on the host.
+//! Tests Shoal's rules next to another firewall on the host.
 
 use std::os::fd::OwnedFd;
 
@@ -14,7 +14,7 @@ use crate::kernel::nft::table::{Chain, NftSocket, Table, UNKNOWN};
 use crate::kernel::nft::{INET, hook};
 use crate::namespace::persistent::{enter, in_new};
 
-/// A firewall that ends with a refusal of everything, or with rules of the administrator before.
+/// Installs a firewall that ends by rejecting everything, after the given rules.
 fn firewall(namespace: &OwnedFd, rules: Vec<Rule>) {
     let chain = Chain::base("FORWARD", "filter", hook::FORWARD, 0, rules);
     let table = Table::new(INET, "others", Vec::new(), Vec::new(), vec![chain]);

@@ -1,4 +1,5 @@
-//! Beside rule sets that real firewalls wrote: `firewalls/record` says how they came here.
+//! Tests the data path against rulesets that were recorded from real firewalls with
+//! `firewalls/record`.
 
 use std::os::fd::OwnedFd;
 
@@ -38,7 +39,7 @@ fn hex(text: &str) -> Vec<u8> {
     digits.map(|two| u8::from_str_radix(std::str::from_utf8(two).unwrap(), 16).unwrap()).collect()
 }
 
-/// The protocol of the module of iptables that a rule asks, which the kernel wants to be told.
+/// Returns the protocol of a rule's iptables match, which the kernel has to be told.
 fn protocol_of(expressions: &[u8]) -> u32 {
     let all = attributes(expressions).into_iter();
     let modules = all.filter_map(|(_, one)| attribute(attribute(one, 2)?, 1));
@@ -52,7 +53,7 @@ fn protocol_of(expressions: &[u8]) -> u32 {
     modules.filter_map(protocol).next().unwrap_or_default()
 }
 
-/// One line of a recording, in the table of the lines before.
+/// Parses one line of a recording, which belongs to the table of the previous lines.
 fn message(words: &[&str], (family, table): (u8, &str)) -> Vec<Message> {
     let new = |kind, flags| {
         Message::new(10 << 8 | kind, flags | CREATE, &[family, 0, 0, 0]).text(1, table)
@@ -87,7 +88,7 @@ fn message(words: &[&str], (family, table): (u8, &str)) -> Vec<Message> {
     }
 }
 
-/// Loads a recording. What owns its table does so while it is kept.
+/// Loads a recording. A table with an owner keeps it as long as the result is alive.
 pub(super) fn load(namespace: &OwnedFd, recording: &'static str) -> NftSocket {
     enter(namespace, move || {
         let mark = |kind| Message::new(kind, 0, &[0, 0, 0, 10]);
@@ -113,7 +114,7 @@ async fn conditions(host: &Host) -> String {
     drops.map_or_else(String::new, |one| one.message.clone())
 }
 
-/// Two hosts with a network, a published port on the second, and who asks from the first.
+/// Sets up two hosts with a network, a published port on the second, and a client on the first.
 async fn begin(lab: &mut Lab) -> (OwnedFd, Server) {
     lab.add_network(1);
     lab.add_network(INGRESS);

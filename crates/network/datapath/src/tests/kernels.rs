@@ -1,6 +1,7 @@
-//! What not every kernel has: SCTP through the mesh and host ports, and links that lose and delay.
+//! Tests features that not every kernel has: SCTP, lossy links and the kernel's WireGuard.
 //!
-//! A test whose part is missing here says so and passes; the guest's kernel has all of them.
+//! A test whose feature is missing prints that and passes. The kernel of the emulated guest has all
+//! of them.
 
 use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream};
@@ -47,7 +48,7 @@ fn without_sctp() -> bool {
     missing.is_some()
 }
 
-/// Says its name and who is asking, until it is dropped.
+/// Replies with its name and the client's address, until it is dropped.
 struct SctpServer {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -192,7 +193,8 @@ fn plain(id: &str) -> ContainerNetwork {
     ContainerNetwork { id: id.to_owned(), hostname: id.to_owned(), ..ContainerNetwork::default() }
 }
 
-/// How packets leave one host; what is refused is the kernel's answer.
+/// Applies traffic shaping to one host's outgoing packets, and returns the kernel's error if it
+/// refuses.
 fn shape(lab: &Lab, host: usize, words: &str) -> Result<(), String> {
     let line = format!("qdisc replace dev eth0 root netem {words}");
     let answer = enter(&lab.hosts[host].namespace, move || {

@@ -1,4 +1,4 @@
-//! Hosts on one wire, a network map for them, and programs in containers.
+//! Test fixtures: hosts on one link, a network map for them, and programs in containers.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read, Write};
@@ -31,7 +31,8 @@ pub(super) fn id<T: From<Id>>(number: u128) -> T {
     T::from(Id::from_u128(number).unwrap())
 }
 
-/// A wire, with hosts 192.0.2.11, .12 … and a client 192.0.2.100, each with fd12::11 and so on.
+/// One link with the hosts 192.0.2.11, .12 and so on, and a client 192.0.2.100. Each also has an
+/// address such as fd12::11.
 pub(super) struct Lab {
     wire: OwnedFd,
     pub(super) client: OwnedFd,
@@ -86,7 +87,7 @@ pub(super) fn run_in(namespace: &OwnedFd, line: &str) -> String {
     enter(namespace, move || Ok(run(&line))).unwrap()
 }
 
-/// All tables of everybody, as an administrator's reload takes them away.
+/// Removes all tables, as a firewall reload does.
 pub(super) fn flush(namespace: &OwnedFd) {
     enter(namespace, || NftSocket::open()?.flush()).unwrap();
 }
@@ -110,7 +111,7 @@ pub(super) async fn open_in(namespace: &OwnedFd, options: NetworkOptions) -> Dat
     path.unwrap()
 }
 
-/// Runs a test in a thread of its own, whose namespaces end with it.
+/// Runs a test on its own thread, whose namespaces disappear with it.
 pub(super) fn in_lab(hosts: u32, test: impl AsyncFnOnce(&mut Lab) + Send + 'static) {
     in_lab_over(false, hosts, test);
 }
@@ -271,7 +272,7 @@ impl Lab {
         }
     }
 
-    /// The wire of one host takes packets of so many bytes, and drops larger ones.
+    /// Makes one host's link drop packets that are larger than `mtu`.
     pub(super) fn shrink(&self, host: usize, mtu: u32) {
         let name = self.port(host);
         run_in(&self.wire, &format!("ip link set {name} mtu {mtu}"));
@@ -370,7 +371,7 @@ pub(super) fn wanted(name: &str, networks: &[u8], number: u8) -> ContainerNetwor
     }
 }
 
-/// A server that says its name and who is asking, until it is dropped.
+/// Replies with its name and the client's address, until it is dropped.
 pub(super) struct Server {
     stop: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
@@ -489,10 +490,8 @@ pub(super) fn ask_udp(from: &OwnedFd, to: (IpAddr, u16)) -> io::Result<String> {
     })
 }
 
-/// One datagram with a source of one's choice.
-///
-/// The port is the kernel's choice: one given twice in a row may still be held by the copy that
-/// another test's child has between its fork and its exec.
+/// Sends one datagram with the given source address. The kernel chooses the port, because a fixed
+/// one could still be held by another test's child between its fork and its exec.
 pub(super) fn say(from: &OwnedFd, own: IpAddr, to: (IpAddr, u16)) {
     enter(from, move || {
         let socket = UdpSocket::bind((own, 0))?;
@@ -539,7 +538,7 @@ impl Drop for SourceRecorder {
     }
 }
 
-/// Waits until something is so.
+/// Waits until a condition holds.
 pub(super) async fn eventually(what: &str, mut so: impl FnMut() -> bool) {
     let limit = Instant::now() + Duration::from_secs(20);
     while !so() {
@@ -567,7 +566,7 @@ pub(super) fn frame(from: u32, to: u32, source: Ipv4Addr, target: Ipv4Addr) -> V
     frame
 }
 
-/// As it stands in a datagram between two hosts (RFC 7348, section 5).
+/// Wraps a frame in a VXLAN header (RFC 7348, section 5).
 pub(super) fn vxlan(vni: u32, frame: &[u8]) -> Vec<u8> {
     let [_, a, b, c] = vni.to_be_bytes();
     let mut packet = vec![8, 0, 0, 0, a, b, c, 0];

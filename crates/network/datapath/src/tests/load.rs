@@ -1,4 +1,4 @@
-//! Networks with very many endpoints, loaded as they are planned.
+//! Tests bulk loading of networks with very many endpoints.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::OwnedFd;
@@ -15,8 +15,8 @@ use crate::namespace::persistent::enter;
 const CROWD: u32 = 6_000;
 const SERVICES: u32 = 600;
 
-/// Very many further tasks on a network, a third of them on this host, the others on two more, one
-/// of which is not there. Each has an IPv6 address of the network's own range.
+/// Adds very many tasks to a network: a third on this host, and the rest on two others, one of
+/// which does not exist. Each has an IPv6 address from the network's range.
 fn add_crowd(update: &mut NetworkMapUpdate, lab: &Lab, network: u8) {
     let base = u128::from(network) * 1_000_000;
     let id_of = |number: u32| id(base + u128::from(number));

@@ -1,4 +1,4 @@
-//! Networks that a node has for itself.
+//! Tests local networks.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -39,7 +39,7 @@ pub(super) fn network(
     }
 }
 
-/// Makes a network, with subnets chosen for it.
+/// Creates a network, with subnets chosen for it.
 pub(super) async fn make(
     path: &DataPath,
     mut network: LocalNetwork,
@@ -307,7 +307,7 @@ fn a_running_container_is_connected_and_disconnected_and_its_connections_go_on()
     });
 }
 
-/// Ends of the names of links of ours in the host's namespace.
+/// Returns the suffixes of the names of Shoal's links on the host.
 fn own_links(lab: &Lab) -> Vec<String> {
     let links = enter(&lab.hosts[0].namespace, || RouteSocket::open()?.links()).unwrap();
     let own = links.iter().filter(|link| crate::is_own_link(&link.name));

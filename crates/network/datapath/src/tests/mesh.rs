@@ -1,4 +1,5 @@
-//! Published ports: from everywhere, over both families and protocols; and what stays closed.
+//! Tests published ports over both address families and protocols, and that other ports stay
+//! closed.
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,4 +1,4 @@
-//! One host with an uplink: the way out, and what a daemon leaves to the next one.
+//! Tests a single host with an uplink: outbound traffic, and daemon restarts.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -35,7 +35,7 @@ fn serve(lab: &Lab) -> JoinHandle<()> {
     server
 }
 
-/// A container reaches the world, with the host's address.
+/// Checks that a container's outbound traffic has the host's address.
 fn reaches_the_world(lab: &Lab, netns: &std::path::Path) {
     let server = serve(lab);
     let beyond = "192.0.2.100".parse().unwrap();

@@ -1,4 +1,4 @@
-//! Several hosts: overlays, virtual addresses, the mesh, repair.
+//! Tests overlay networks, virtual IPs, the mesh and repairs on several hosts.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};

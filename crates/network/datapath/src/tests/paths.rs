@@ -1,4 +1,4 @@
-//! Paths to peers: who answers, what passes, who is suspected.
+//! Tests probes of peers: silence, MTU measurements and suspicion.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,7 +10,7 @@ use types::{NetworkId, PathTrouble};
 use super::lab::*;
 use crate::DataPath;
 
-/// Watches until dropped.
+/// Runs the path monitor until it is dropped.
 struct Watching(tokio::task::JoinHandle<()>);
 
 impl Watching {

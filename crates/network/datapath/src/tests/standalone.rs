@@ -1,4 +1,4 @@
-//! Standalone containers on networks of the node's own.
+//! Tests standalone containers on local networks.
 
 use std::net::{IpAddr, TcpListener};
 use std::os::fd::OwnedFd;

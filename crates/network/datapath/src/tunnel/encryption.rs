@@ -1,8 +1,7 @@
-//! What is said and told of this node's end of encrypted networks.
+//! The data path's API for encrypted networks: the tunnels that netd should run, and the reported
+//! state of all tunnels.
 //!
-//! Owns: the tunnels that user space should serve, and what is seen of those that are served.
-//! Does not know: who serves them, who makes keys, what is in a private one.
-//! Invariant: what is told here is the whole of it each time, never a difference.
+//! Each value describes the complete state, never a difference.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -15,17 +14,17 @@ use types::{EncryptionBackend, NetworkId, NetworkKey, NodeId, TunnelCheck};
 
 use crate::DataPath;
 
-/// Choice of the backend that encrypts.
+/// Selects the WireGuard implementation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EncryptionMode {
-    /// The kernel's WireGuard where there is one.
+    /// Use the kernel's WireGuard if it has one.
     #[default]
     Auto,
-    /// Never the kernel.
+    /// Never use the kernel's.
     UserSpace,
 }
 
-/// A device that user space should serve.
+/// A tunnel for netd to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tunnel {
     pub generation: u32,
@@ -35,9 +34,9 @@ pub struct Tunnel {
     /// without the device.
     pub netns_inode: u64,
     pub device: String,
-    /// Of UDP.
+    /// Its UDP port.
     pub port: u16,
-    /// Of this node, inside the tunnel.
+    /// This node's address inside the tunnel.
     pub address: Ipv4Addr,
     pub mtu: u32,
     pub peers: Vec<TunnelPeer>,
@@ -51,7 +50,7 @@ pub struct TunnelPeer {
     pub endpoint: Option<SocketAddr>,
     /// Its only address inside the tunnel.
     pub address: Ipv4Addr,
-    /// The way to it closes unless it is used.
+    /// The path to it closes unless it is used, as behind NAT.
     pub keepalive: bool,
 }
 
@@ -60,9 +59,9 @@ pub struct TunnelPeer {
 pub struct TunnelObservation {
     pub generation: u32,
     pub peers: Vec<PeerObservation>,
-    /// Of all packets, also those that belong to no peer, by cause.
+    /// All drops by cause, including packets that belong to no peer.
     pub drops: BTreeMap<String, u64>,
-    /// Why nothing passes.
+    /// Why the tunnel does not work.
     pub failure: Option<String>,
 }
 
@@ -71,7 +70,7 @@ pub struct TunnelObservation {
 pub struct PeerObservation {
     pub key: NetworkKey,
     pub endpoint: Option<SocketAddr>,
-    /// `None`: there was none.
+    /// `None` if there has been no handshake.
     pub handshake_age: Option<Duration>,
     pub sent_bytes: u64,
     pub received_bytes: u64,
@@ -81,15 +80,15 @@ pub struct PeerObservation {
 /// Observed state of this node's end of encrypted networks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EncryptionObservation {
-    /// `None` before it was ever needed.
+    /// `None` until encryption is first needed.
     pub backend: Option<EncryptionBackend>,
     pub tunnels: Vec<TunnelObservation>,
 }
 
-/// State of this node's end of encrypted networks, as of the last look.
+/// The state of this node's encryption, as of the last check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EncryptionStatus {
-    /// `None` before it was ever needed.
+    /// `None` until encryption is first needed.
     pub backend: Option<EncryptionBackend>,
     /// The newest generation that is used towards every peer; zero: there is no key.
     pub sends_with: u32,
@@ -102,7 +101,7 @@ pub struct EncryptionStatus {
     pub strange: u64,
 }
 
-/// Of one generation.
+/// The status of one key generation's tunnel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TunnelStatus {
     pub generation: u32,
@@ -112,18 +111,18 @@ pub struct TunnelStatus {
     pub works: bool,
 }
 
-/// One of its peers, which is a node that shares an encrypted network with this one.
+/// A node that shares an encrypted network with this one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
     pub node: NodeId,
     pub name: String,
-    /// It is sent to with the key of this generation.
+    /// Packets to it are sent with this generation's key.
     pub used: bool,
-    /// The age of the handshake is that of now.
+    /// Its handshake age is adjusted to the present.
     pub seen: PeerObservation,
 }
 
-/// The tunnel from this node to another one of a network.
+/// The state of the tunnel from this node to another node of a network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TunnelTo {
     pub node: NodeId,
@@ -132,60 +131,59 @@ pub struct TunnelTo {
     pub check: TunnelCheck,
 }
 
-/// A key of this node.
+/// One of this node's keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TunnelKey {
     pub public: NetworkKey,
-    /// Where the private half is, in base64, for whoever encrypts.
+    /// The path of the file with the private key, in base64.
     pub private: PathBuf,
 }
 
-/// How far a change of keys is.
+/// The progress of a key rotation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rotation {
     /// The newest generation that is used towards every peer; zero: there is no key.
     pub sends_with: u32,
-    /// Keys that nobody needs any more.
+    /// The keys that nobody needs any more.
     pub droppable: BTreeSet<u32>,
 }
 
 impl DataPath {
-    /// Returns a watch on the tunnels that user space should serve now; there are none where the
-    /// kernel encrypts.
+    /// Watches the tunnels that netd should run. There are none if the kernel encrypts.
     #[must_use]
     pub fn tunnels(&self) -> watch::Receiver<Vec<Tunnel>> {
         self.inner.tunnels.subscribe()
     }
 
-    /// Which generation is used towards all, and which keys may be dropped.
+    /// Watches which generation is used for all peers, and which keys may be dropped.
     #[must_use]
     pub fn rotation(&self) -> watch::Receiver<Rotation> {
         self.inner.rotation.subscribe()
     }
 
-    /// The keys of this node by generation, all of them.
+    /// Sets all of this node's keys, by generation.
     pub async fn set_keys(&self, keys: BTreeMap<u32, TunnelKey>) -> Result<(), RuntimeError> {
         self.with("take the keys of encrypted networks", move |node| node.set_keys(keys)).await
     }
 
-    /// Takes the state of the tunnels from whoever serves them. Call this about once a second, and
-    /// when the tunnels have changed. It has no effect where the kernel encrypts.
+    /// Reports the state of netd's tunnels. Call this about once a second, and whenever the tunnels
+    /// have changed. It has no effect if the kernel encrypts.
     pub async fn set_tunnels_seen(&self, seen: Vec<TunnelObservation>) -> Result<(), RuntimeError> {
         self.with("look at the tunnels", move |node| node.set_tunnels_seen(seen)).await
     }
 
-    /// Returns the observed state of the tunnels, whoever serves them.
+    /// Returns the current state of the tunnels, whichever backend runs them.
     #[must_use]
     pub fn encryption_seen(&self) -> EncryptionObservation {
         self.inner.node().encryption_seen()
     }
 
-    /// Returns the known state of all tunnels, without asking the kernel.
+    /// Returns the last known state of all tunnels, without querying the kernel.
     pub async fn encryption_status(&self) -> Result<EncryptionStatus, RuntimeError> {
         self.with("look at the tunnels", |node| Ok(node.encryption_status())).await
     }
 
-    /// The tunnels to the other nodes of a network; none of one that is not encrypted.
+    /// Checks the tunnels to the other nodes of a network. An unencrypted network has none.
     pub async fn tunnels_to(&self, network: NetworkId) -> Result<Vec<TunnelTo>, RuntimeError> {
         let peers = self.peers_of(network);
         self.with("look at the tunnels", move |node| node.tunnels_to(network, peers)).await

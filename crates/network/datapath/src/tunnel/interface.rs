@@ -1,9 +1,8 @@
-//! This node's end of encrypted networks.
+//! Chooses the WireGuard backend, and decides from the observed handshakes which key to use for
+//! each peer.
 //!
-//! Owns: which keys lead to which peers, by what was seen; what those who encrypt are to do.
-//! Does not know: private keys; who serves a tunnel in user space.
-//! Invariant: what the kernel encrypts user space does not; until keys were told no device is
-//! touched, as it may be an earlier daemon's at work.
+//! Either the kernel or netd encrypts, never both. No device is touched until the keys have been
+//! set, because an earlier daemon's may be in use.
 
 mod device;
 mod status;
@@ -30,25 +29,24 @@ use crate::tunnel::encryption::{
     TunnelObservation, TunnelPeer,
 };
 
-/// See the module.
+/// The node's keys, peers and tunnel state.
 #[derive(Debug)]
 pub(crate) struct Encryption {
     pub(crate) mode: EncryptionMode,
-    /// Backend that encrypts, once it was asked for.
+    /// The backend, once encryption has been needed.
     backend: Option<EncryptionBackend>,
-    /// `None`: they were not told yet.
+    /// `None` until they have been set.
     keys: Option<BTreeMap<u32, TunnelKey>>,
     nodes: BTreeMap<u32, TunnelNode>,
     rotation: rotation::Rotation,
     judged: KeyDecision,
     seen: Vec<TunnelObservation>,
-    /// When that was.
     seen_at: Instant,
-    /// Where the kernel was told that peers are, by generation and key.
+    /// The endpoints that were last given to the kernel, by generation and key.
     told: BTreeMap<(u32, NetworkKey), SocketAddr>,
-    /// In the namespace of the tunnel.
+    /// A netlink connection in the tunnel's namespace.
     kernel: Option<WireGuard>,
-    /// Bytes of the largest packet that is encrypted.
+    /// The size of the largest packet that is encrypted.
     mtu: u32,
     begun: Instant,
     /// Last value of each counter of packets that should not occur, and when it last rose.
@@ -76,7 +74,6 @@ impl Default for Encryption {
 }
 
 impl Encryption {
-    /// Takes what was seen just now.
     fn see(&mut self, seen: Vec<TunnelObservation>) {
         (self.seen, self.seen_at) = (seen, Instant::now());
     }
@@ -85,7 +82,7 @@ impl Encryption {
         Millis::from_duration(self.begun.elapsed())
     }
 
-    /// Takes the nodes as they are; a handshake with a key that a node has no longer counts not.
+    /// Replaces the nodes. A handshake with a key that a node no longer has does not count.
     fn set_nodes(&mut self, nodes: BTreeMap<u32, TunnelNode>) {
         for (number, before) in &self.nodes {
             for (generation, key) in &before.encryption.keys {
@@ -175,7 +172,7 @@ impl Node {
         self.planner.own().map(|own| own.encryption.clone())
     }
 
-    /// After the managers said something: who is at the other ends.
+    /// Updates the peers after an update from the managers.
     pub(crate) fn note_tunnel_nodes(&mut self, update: &NetworkMapUpdate) -> io::Result<()> {
         let touched = update.full
             || update.own.is_some()
@@ -197,12 +194,13 @@ impl Node {
         self.follow_tunnel(false)
     }
 
-    /// Its namespace is one that this daemon works with.
+    /// Returns `true` if this daemon has opened the tunnel's namespace.
     fn has_tunnel(&self) -> bool {
         self.spaces.contains_key(&netplan::Scope::Tunnel)
     }
 
-    /// Makes devices and peers as they should be, and judges anew. `anew`: keys are others.
+    /// Updates the devices and their peers, and decides on the keys again. `anew` says that the
+    /// keys have changed.
     pub(crate) fn follow_tunnel(&mut self, anew: bool) -> io::Result<()> {
         if self.planner.is_tunnelled() {
             if anew {
@@ -220,7 +218,6 @@ impl Node {
         self.judge()
     }
 
-    /// Counts the handshakes that are seen.
     fn note_handshakes(&mut self) -> io::Result<()> {
         let Encryption { seen, nodes, rotation, .. } = &mut self.encryption;
         let mut keys: BTreeMap<(u32, NetworkKey), u32> = BTreeMap::new();
@@ -252,7 +249,7 @@ impl Node {
         Ok(())
     }
 
-    /// To be called now and then: what time brings, and what the kernel has seen.
+    /// Call this periodically, to handle deadlines and the kernel's handshakes.
     pub(crate) fn look_at_tunnel(&mut self, thoroughly: bool) -> io::Result<()> {
         if !self.planner.is_tunnelled() {
             return self.judge();
@@ -264,12 +261,13 @@ impl Node {
         self.note_handshakes()
     }
 
-    /// Which devices and routes of an earlier daemon's are not wanted is known.
+    /// Returns `true` once it is known which of an earlier daemon's devices and routes are
+    /// obsolete.
     pub(crate) fn has_keys(&self) -> bool {
         self.encryption.keys.is_some()
     }
 
-    /// How far a change of keys is. Before everybody is known nothing is dropped.
+    /// Returns the progress of a key rotation. No key is dropped before all peers are known.
     pub(crate) fn rotation(&self) -> Rotation {
         let KeyDecision { sends_with, droppable, .. } = &self.encryption.judged;
         let droppable = if self.has_heard() { droppable.clone() } else { BTreeSet::new() };
@@ -303,7 +301,7 @@ impl Node {
         generations.map(tunnel).collect()
     }
 
-    /// The peers that have a key of a generation.
+    /// Returns the peers that have a key of this generation.
     fn tunnel_peers(&self, generation: u32, own: &OwnEncryption) -> Vec<TunnelPeer> {
         let public = self.encryption.keys.iter().filter_map(|keys| keys.get(&generation));
         let public: Vec<NetworkKey> = public.map(|key| key.public).collect();

@@ -1,7 +1,7 @@
-//! Frames as released versions wrote them.
+//! Checks the protocol against frames that released versions wrote.
 //!
-//! Owns: one frame of each kind and of each form that it has, and one part of each kind.
-//! Does not know: the code that writes them. Invariant: a line never changes; new ones are added.
+//! There is one frame for each kind and form, and one part for each kind. Never change a recorded
+//! line; only add new ones.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -230,7 +230,7 @@ fn replies_v1() -> Vec<(&'static str, Reply)> {
     plain.into_iter().chain(tunnel_replies_v1()).collect()
 }
 
-/// The pieces of network maps, and the updates that they are made of.
+/// Returns chunks of network maps, and the updates that they encode.
 fn pieces_v1() -> Vec<(&'static str, NetworkMapUpdate)> {
     vec![
         (

@@ -1,8 +1,6 @@
-//! What a tunnel is made of: key, socket, device.
+//! Opens the key file, UDP socket and device of a tunnel.
 //!
-//! Owns: reading the key, opening the two, with what is wrong in words.
-//! Does not know: when they are used.
-//! Invariant: a key that others may read is not used, and none is in a message.
+//! A key that other users can read is not used, and no key ever appears in an error message.
 
 use std::fs::OpenOptions;
 use std::io::{self, Read as _};
@@ -21,30 +19,30 @@ use zeroize::Zeroizing;
 
 use crate::spaces::Spaces;
 
-/// Error that keeps a tunnel from being served.
+/// Why a tunnel cannot run.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TunnelFault {
-    /// There is none, or it cannot be read.
+    /// The key file is missing or unreadable.
     #[error("the key file {path} cannot be read")]
     KeyFile {
         path: PathBuf,
         #[source]
         source: io::Error,
     },
-    /// It may be known to others.
+    /// Other users may be able to read the key.
     #[error(
         "the key file {path} has mode {mode:04o} and owner {owner}: only this process's user may \
          have access, with mode 0600"
     )]
     KeyAccess { path: PathBuf, mode: u32, owner: u32 },
-    /// It is something else.
+    /// The file does not contain a key.
     #[error("the key file {path} holds no key")]
     KeyText {
         path: PathBuf,
         #[source]
         source: TunnelError,
     },
-    /// Another program has the port, or another netd still does.
+    /// Another process, possibly an older netd, has the port.
     #[error("UDP port {port} cannot be had")]
     Socket {
         port: u16,
@@ -62,12 +60,12 @@ pub(crate) enum TunnelFault {
     /// Peers that cannot be told apart, or no more threads.
     #[error("the tunnel does not begin")]
     Engine(#[source] TunnelError),
-    /// A thread of ours is gone.
+    /// A helper thread has died.
     #[error("the tunnel does not begin")]
     Thread,
 }
 
-/// The private key in a file.
+/// Reads a private key from a file.
 pub(crate) fn read_key(path: &Path) -> Result<PrivateKey, TunnelFault> {
     let fault = |source| TunnelFault::KeyFile { path: path.to_owned(), source };
     let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK;
@@ -95,7 +93,7 @@ pub(crate) fn read_key(path: &Path) -> Result<PrivateKey, TunnelFault> {
         .map_err(|source| TunnelFault::KeyText { path: path.to_owned(), source })
 }
 
-/// The port, for both families where the host has both.
+/// Binds the port, for both families if the host has both.
 pub(crate) fn open_socket(port: u16) -> Result<Socket, TunnelFault> {
     let opened = match bound(AddressFamily::Inet6, (Ipv6Addr::UNSPECIFIED, port).into()) {
         Err(Errno::EAFNOSUPPORT | Errno::EADDRNOTAVAIL) => {
@@ -119,7 +117,7 @@ fn bound(family: AddressFamily, address: SocketAddr) -> nix::Result<std::net::Ud
     Ok(fd.into())
 }
 
-/// The device, made where there is none yet.
+/// Opens the device, and creates it if necessary.
 pub(crate) async fn open_device(
     spaces: &Spaces,
     netns: &Path,
@@ -141,7 +139,7 @@ pub(crate) async fn open_device(
     })
 }
 
-/// A key's text has 44.
+/// A key has 44 characters.
 const KEY_BYTES_MAX: usize = 64;
-/// The kernel cuts a container's packet of 64 KiB into more than forty before they are read.
+/// The kernel splits a container's 64 KiB packet into more than forty before they are read.
 const QUEUE_PACKETS: u32 = 10_000;

@@ -1,9 +1,7 @@
-//! Tunnels of a node: begun, begun again, ended.
+//! Supervises a node's tunnels, with one task per tunnel that restarts it until it works.
 //!
-//! Owns: a task for each, which tries until it works, and what is seen meanwhile.
-//! Does not know: how packets pass. Invariant: without tunnels there is no task and no thread, and
-//! when a set was taken over, whatever is not in it has let go of its port and device, and no peer
-//! that is not in it is served.
+//! Once a new set of tunnels has been applied, the removed ones have released their ports and
+//! devices, and removed peers are no longer served. Without tunnels there are no tasks or threads.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,18 +17,18 @@ use super::serving::{ChangeResult, Serving, Sight};
 use super::{Tunnel, TunnelStatus};
 use crate::site::Shared;
 
-/// All tunnels.
+/// All tunnels of this netd.
 #[derive(Debug, Default)]
 pub(crate) struct Tunnels {
     hosted: BTreeMap<u32, HostedTunnel>,
-    /// Given up for a successor, and when.
+    /// The tunnels that were released for a successor, and when.
     yielded: Option<(Instant, Vec<Tunnel>)>,
 }
 
 #[derive(Debug)]
 struct HostedTunnel {
     orders: watch::Sender<Order>,
-    /// Nothing but this is served.
+    /// The configuration that is in effect.
     taken: watch::Receiver<Option<Rc<Tunnel>>>,
     seen: Rc<RefCell<TunnelObservation>>,
     task: JoinHandle<()>,
@@ -39,11 +37,11 @@ struct HostedTunnel {
 #[derive(Clone, Debug)]
 enum Order {
     Serve(Rc<Tunnel>),
-    /// End; the device stays for whoever is next, or not.
+    /// Stop the tunnel, and either keep its device for a successor or delete it.
     End(Lifetime),
 }
 
-/// Observed state of a hosted tunnel, which its status is made from.
+/// The state of a tunnel, from which its status is built.
 #[derive(Debug, Default)]
 struct TunnelObservation {
     sight: Option<Sight>,
@@ -52,7 +50,7 @@ struct TunnelObservation {
 }
 
 impl Tunnels {
-    /// All that are wanted.
+    /// Returns the configured tunnels.
     pub(crate) fn wanted(&self) -> Vec<Tunnel> {
         if let Some((_, tunnels)) = &self.yielded {
             return tunnels.clone();
@@ -64,7 +62,7 @@ impl Tunnels {
         self.hosted.values().filter_map(wanted).collect()
     }
 
-    /// Makes these all that are served. Those that do not work are tried until they do.
+    /// Runs exactly these tunnels. One that fails is retried until it works.
     pub(crate) async fn set(&mut self, shared: &Rc<Shared>, wanted: Vec<Tunnel>) {
         self.yielded = None;
         let gone = self.hosted.extract_if(.., |generation, _| {
@@ -91,20 +89,20 @@ impl Tunnels {
         }
     }
 
-    /// Lets go of all ports and devices; the devices stay.
+    /// Closes all ports and devices, without deleting the devices.
     pub(crate) async fn give_up(&mut self) {
         let wanted = self.wanted();
         end(std::mem::take(&mut self.hosted).into_values().collect(), Lifetime::Persistent).await;
         self.yielded = (!wanted.is_empty()).then(|| (Instant::now(), wanted));
     }
 
-    /// Ends all, and their devices.
+    /// Stops all tunnels and deletes their devices.
     pub(crate) async fn remove(&mut self) {
         self.yielded = None;
         end(std::mem::take(&mut self.hosted).into_values().collect(), Lifetime::Temporary).await;
     }
 
-    /// Takes back what was given up when no successor came.
+    /// Takes the tunnels back if no successor has appeared.
     pub(crate) async fn resume(&mut self, shared: &Rc<Shared>) {
         let due = self.yielded.as_ref().is_some_and(|(since, _)| since.elapsed() >= SUCCESSOR_TIME);
         if let Some((_, tunnels)) = self.yielded.take_if(|_| due) {
@@ -112,7 +110,7 @@ impl Tunnels {
         }
     }
 
-    /// As if the successor's time were over but for so much: a test need not wait for it.
+    /// Moves the deadline for a successor to `short_of` from now, so that a test need not wait.
     #[cfg(test)]
     pub(crate) fn let_successor_time_pass(&mut self, short_of: Duration) {
         if let Some((since, _)) = &mut self.yielded {
@@ -133,7 +131,7 @@ impl Tunnels {
     }
 }
 
-/// All at one time.
+/// Stops the tunnels concurrently.
 async fn end(hosted: Vec<HostedTunnel>, device: Lifetime) {
     for one in &hosted {
         one.orders.send_replace(Order::End(device));
@@ -156,7 +154,7 @@ impl HostedTunnel {
     }
 }
 
-/// The task of one tunnel.
+/// The task that runs one tunnel.
 struct Keeper {
     shared: Rc<Shared>,
     orders: watch::Receiver<Order>,
@@ -164,9 +162,9 @@ struct Keeper {
     seen: Rc<RefCell<TunnelObservation>>,
 }
 
-/// How a time of service ended.
+/// Why a tunnel stopped running.
 enum ServiceEnd {
-    /// It is to be served otherwise, or not at all.
+    /// It was reconfigured or removed.
     Ordered,
     Failed(String),
 }
@@ -211,7 +209,7 @@ impl Keeper {
         seen.failure = Some(failure);
     }
 
-    /// Until it fails, or is to be something else; then it has let go of everything.
+    /// Runs the tunnel until it fails or has to be replaced, and then releases everything.
     async fn serve(&mut self, mut serving: Serving) -> ServiceEnd {
         self.seen.borrow_mut().starts += 1;
         let (ended, device) = loop {
@@ -229,7 +227,7 @@ impl Keeper {
         ended
     }
 
-    /// Until something is to be done, and does it.
+    /// Waits for the next event, and handles it.
     async fn wait(&mut self, serving: &mut Serving) -> Option<(ServiceEnd, Lifetime)> {
         let ordered = tokio::select! {
             biased;
@@ -257,14 +255,14 @@ impl Keeper {
     }
 }
 
-/// A process that was ended needs a moment to let go of port and device.
+/// A killed process needs a moment to release the port and the device.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// One that worked for so long did not fail by how it began.
+/// A tunnel that has worked this long did not fail because of how it was started.
 const STEADY_TIME: Duration = Duration::from_secs(5);
-/// How often it is looked whether packets can pass.
+/// How often a running tunnel is checked.
 const CHECK_PERIOD: Duration = Duration::from_millis(500);
-/// A thread may be waiting a second for a full link.
+/// A thread may be blocked on a saturated link for a second.
 const END_TIME: Duration = Duration::from_millis(1_500);
-/// A successor that begins so late does not begin.
+/// A successor that has not started by then is assumed to have failed.
 const SUCCESSOR_TIME: Duration = Duration::from_secs(25);

@@ -1,8 +1,6 @@
-//! One tunnel at work.
+//! Wraps one running tunnel engine, and applies configuration changes to it.
 //!
-//! Owns: its engine, and which namespace its device is in.
-//! Does not know: what to do when it fails.
-//! Invariant: the resolvers' thread never waits for what takes longer than a message.
+//! Slow work runs on other threads, so it never blocks the thread that answers DNS queries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
@@ -17,17 +15,17 @@ use super::device::{TunnelFault, open_device, open_socket, read_key};
 use super::{Tunnel, TunnelPeer, TunnelPeerStatus, TunnelStatus, TunnelTraffic};
 use crate::spaces::{SpaceId, Spaces, space_id};
 
-/// A tunnel that packets pass through.
+/// A tunnel that is carrying packets.
 #[derive(Debug)]
 pub(super) struct Serving {
     tunnel: Rc<Tunnel>,
     engine: Arc<Engine>,
     space: SpaceId,
-    /// Peers that cannot be served.
+    /// The peers that had to be left out.
     refused: Option<String>,
 }
 
-/// Handle to observe a tunnel while it is being served.
+/// A handle for reading a running tunnel's status.
 #[derive(Clone, Debug)]
 pub(super) struct Sight {
     engine: Arc<Engine>,
@@ -57,7 +55,7 @@ impl Serving {
         Ok(serving)
     }
 
-    /// Takes over what differs from before, when that is possible while it goes on.
+    /// Applies a new configuration, if that is possible without a restart.
     pub(super) async fn change(
         &mut self,
         spaces: &Spaces,
@@ -90,7 +88,7 @@ impl Serving {
         Ok(())
     }
 
-    /// Why it does not work any more.
+    /// Returns why the tunnel has stopped working, if it has.
     pub(super) fn failure(&self) -> Option<String> {
         if let Some(failure) = self.engine.failure() {
             return Some(format!("the tunnel does not go on: {failure}"));
@@ -103,7 +101,7 @@ impl Serving {
         }
     }
 
-    /// Ends it; what is `Temporary` is then gone from the kernel.
+    /// Stops the tunnel. A `Temporary` device is deleted.
     pub(super) async fn end(self, device: Lifetime) {
         if device == Lifetime::Temporary {
             // Whoever removes its namespace has removed it.
@@ -141,14 +139,13 @@ impl Sight {
     }
 }
 
-/// Result of applying a change to a tunnel that is being served.
+/// The result of reconfiguring a running tunnel.
 pub(super) enum ChangeResult {
     Taken,
-    /// It must begin anew.
     TooMuch,
 }
 
-/// `true` if the two tunnels are the same but for MTU and peers.
+/// Returns `true` if the tunnels differ at most in their MTU and peers.
 fn has_same_parts(one: &Tunnel, other: &Tunnel) -> bool {
     let parts = |tunnel: &Tunnel| {
         let Tunnel { netns, device, port, address, key_file, .. } = tunnel;
@@ -157,8 +154,8 @@ fn has_same_parts(one: &Tunnel, other: &Tunnel) -> bool {
     parts(one) == parts(other)
 }
 
-/// Those that can be told apart; the others are left out and named, so that all the rest is served
-/// and whoever was removed is.
+/// Leaves out and names the peers that conflict with others, so that the rest still work and
+/// removed peers are still cut off.
 fn choose(
     peers: &[TunnelPeer],
     own: PublicKey,
@@ -189,15 +186,15 @@ fn choose(
     (fit, refused)
 }
 
-/// Where whatever takes longer is done.
+/// Runs slow work on another thread.
 async fn aside<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, TunnelFault> {
     spawn_blocking(work).await.map_err(|_| TunnelFault::Thread)
 }
 
-/// All peers may begin at one time, twice. Peers that come later are not worth another beginning:
-/// whoever is over it proves its address first.
+/// Allows all peers to start twice at the same time. Peers that are added later are not worth a
+/// restart, since beyond the limit they only have to prove their address first.
 fn handshakes(peers: usize) -> u32 {
     u32::try_from(peers.saturating_mul(2)).unwrap_or(u32::MAX).max(HANDSHAKES_MIN)
 }
@@ -220,8 +217,8 @@ fn drops(drops: &Drops) -> BTreeMap<String, u64> {
     drops.iter().map(|(cause, count)| (cause.name().to_owned(), count)).collect()
 }
 
-/// Translators forget after half a minute.
+/// NAT devices forget a mapping after half a minute.
 const KEEPALIVE: Option<NonZeroU16> = NonZeroU16::new(25);
-/// An answer takes a tenth of a millisecond.
+/// A response takes a tenth of a millisecond.
 const HANDSHAKES_MIN: u32 = 500;
 const NAMED_MAX: usize = 10;

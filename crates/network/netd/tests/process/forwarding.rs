@@ -1,4 +1,4 @@
-//! Names of others, and containers that mean harm.
+//! Tests forwarding to upstream servers, and hostile containers.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -26,7 +26,7 @@ pub(crate) const TESTS: &[Test] = &[
     ("garbage_and_slow_connections_harm_nobody", hostile),
 ];
 
-/// A server that answers with 192.0.2.N, or not at all. It ends with the process.
+/// Starts a server that responds with 192.0.2.N, or not at all. It stops with the process.
 fn server(on: &str, last: u8, code: Option<ResponseCode>) -> (SocketAddr, Arc<AtomicUsize>) {
     let udp = UdpSocket::bind((on, 0)).unwrap();
     let address = udp.local_addr().unwrap();
@@ -79,7 +79,7 @@ fn reply(question: &[u8], last: u8, code: ResponseCode, cuts: bool) -> Vec<u8> {
     message.to_vec().unwrap()
 }
 
-/// A server that says what `say` makes of a question, by datagrams only. It ends with the process.
+/// Starts a UDP server whose responses `say` computes. It stops with the process.
 fn saying(mut say: impl FnMut(Message) -> Option<Message> + Send + 'static) -> SocketAddr {
     let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = udp.local_addr().unwrap();
@@ -108,7 +108,7 @@ fn lost() {
     assert_eq!(space.addresses(port, "www.example."), ["192.0.2.1"]);
 }
 
-/// A cookie, RFC 7873.
+/// Adds a cookie (RFC 7873).
 fn with_cookie(message: &mut Message, cookie: &[u8]) {
     let mut edns = Edns::new();
     edns.set_max_payload(4_096);
@@ -174,7 +174,7 @@ fn domains() {
     assert_eq!(space.addresses(port, "web."), ["10.0.1.100"]);
 }
 
-/// Number of the option.
+/// The code of the EDNS option.
 const COOKIE: u16 = 10;
 
 fn servers(list: &[(SocketAddr, Origin)]) -> Forward {

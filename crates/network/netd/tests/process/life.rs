@@ -1,4 +1,4 @@
-//! Death, replacement and return of netd and of its daemon.
+//! Tests crashes, replacements and restarts of netd and its daemon.
 
 use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -174,7 +174,7 @@ fn stopped() {
     assert_eq!(left, ["netd.log"]);
 }
 
-/// Whoever may open the socket may say anything; it stays one that answers, and as small as it was.
+/// Whatever is sent to the control socket, netd keeps responding and does not grow.
 fn garbage() {
     let (lab, space) = (Lab::new(), Space::new());
     let client = lab.start();

@@ -1,6 +1,7 @@
-//! The real process, started by this very binary, with real namespaces and sockets.
+//! Tests the real netd process, which this binary starts, with real namespaces and sockets.
 //!
-//! Needs root. Arguments select tests by part of their name, `--list` prints the names.
+//! The tests need root. Arguments select tests by part of their name, and `--list` prints the
+//! names.
 
 #![allow(clippy::unwrap_used)] // A test: see the lints of the workspace.
 

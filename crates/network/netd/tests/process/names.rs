@@ -1,4 +1,4 @@
-//! What a container is answered.
+//! Tests the DNS responses that containers get.
 
 use std::time::Instant;
 

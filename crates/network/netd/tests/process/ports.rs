@@ -1,4 +1,4 @@
-//! Reserved ports and the way from ::1.
+//! Tests port reservations, and forwarding from ::1.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};

@@ -1,4 +1,4 @@
-//! Namespaces, questions and network maps for tests.
+//! Test fixtures: namespaces, DNS queries and network maps.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -20,10 +20,10 @@ use types::{
     PortPart, PortProtocol, PublishMode, ServiceId, ServicePart, TaskId,
 };
 
-/// Whatever is waited for happens within this time, on a machine with other work too.
+/// Long enough for anything that a test waits for, even on a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Puts the calling thread into a network namespace of its own, with its loopback up.
+/// Moves the calling thread into a new network namespace, with loopback up.
 pub(crate) fn enter_new_space() {
     unshare(CloneFlags::CLONE_NEWNET).unwrap();
     let status = Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap();
@@ -45,7 +45,7 @@ impl Space {
         .unwrap()
     }
 
-    /// Leads any process to it, as long as this one has it open.
+    /// Returns a path that any process can use while this one keeps the namespace open.
     pub(crate) fn path(&self) -> PathBuf {
         let fd = self.file.as_raw_fd();
         PathBuf::from(format!("/proc/{}/fd/{fd}", std::process::id()))
@@ -63,7 +63,7 @@ impl Space {
         })
     }
 
-    /// Asks the resolver of this container.
+    /// Queries this container's resolver.
     pub(crate) fn ask(&self, port: u16, name: &str, kind: RecordType) -> Message {
         let question = question(name, kind);
         let answer = self.run(|| exchange(port, &question.to_vec().unwrap())).unwrap();
@@ -135,7 +135,7 @@ pub(crate) fn addresses(message: &Message) -> Vec<String> {
     all.iter().map(IpAddr::to_string).collect()
 }
 
-/// A run directory and what talks to its netd; netd ends with it.
+/// A run directory and a runtime for talking to its netd, which is stopped on drop.
 pub(crate) struct Lab {
     pub(crate) dir: tempfile::TempDir,
     runtime: tokio::runtime::Runtime,
@@ -274,8 +274,8 @@ pub(crate) fn endpoint(
     }
 }
 
-/// Two networks: on `front` the service web with a virtual address and two tasks, on `back` the
-/// service db by the addresses of its one task.
+/// Returns two networks: `front` has the service `web` with a virtual IP and two tasks, and `back`
+/// has the service `db`, which resolves to its only task.
 pub(crate) fn network_map() -> NetworkMapUpdate {
     NetworkMapUpdate {
         full: true,

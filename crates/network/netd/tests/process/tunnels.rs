@@ -1,4 +1,4 @@
-//! Tunnels between the netds of two hosts, through real devices.
+//! Tests tunnels between the netd processes of two hosts, through real devices.
 
 use std::fs::File;
 use std::io::Write;
@@ -65,7 +65,7 @@ struct Host {
 }
 
 impl Host {
-    /// Two on one wire.
+    /// Creates two hosts on one link.
     fn pair() -> [Self; 2] {
         let hosts = [Self::new(1), Self::new(2)];
         let [near, far] = [hosts[0].space.path(), hosts[1].space.path()];
@@ -108,8 +108,8 @@ impl Host {
         self.lab.dir.path().join(format!("key-{generation}"))
     }
 
-    /// Runs `work` in the host's namespace, so that netd is started there too; what is awaited goes
-    /// on only during this call.
+    /// Runs `work` in the host's namespace, so that netd starts there too. Futures make progress
+    /// only during this call.
     fn wait<T: Send>(&self, work: impl Future<Output = T> + Send) -> T {
         self.space.run(|| self.lab.wait(work))
     }
@@ -122,7 +122,7 @@ impl Host {
         self.wait(Client::connect_or_start(options)).unwrap()
     }
 
-    /// As another host is told of it.
+    /// Returns the configuration that another host needs for this one.
     fn peer(&self, generation: u32) -> TunnelPeer {
         TunnelPeer {
             number: self.number.into(),
@@ -146,7 +146,7 @@ impl Host {
         }
     }
 
-    /// Its one tunnel to the other host.
+    /// Starts its only tunnel, to the other host.
     fn serve(&self, client: &Client, other: &Self) {
         self.set(client, vec![self.tunnel(1, vec![other.peer(1)])]);
         self.route(other, "wg1");
@@ -156,7 +156,7 @@ impl Host {
         self.wait(client.set_tunnels(tunnels)).unwrap();
     }
 
-    /// As soon as the device is there.
+    /// Adds the route as soon as the device exists.
     fn route(&self, other: &Self, device: &str) {
         let (to, own) = (inner(other.number), inner(self.number));
         self.inside(|| {
@@ -169,7 +169,7 @@ impl Host {
         self.wait(client.tunnels()).unwrap()
     }
 
-    /// Of its first tunnel.
+    /// Returns the status of its first tunnel.
     fn first(&self, client: &Client) -> TunnelStatus {
         self.seen(client)[0].clone()
     }
@@ -198,7 +198,7 @@ impl Drop for Echo<'_> {
     }
 }
 
-/// Runs `work` while the inside of that host answers.
+/// Runs `work` while an echo server runs inside that host's tunnel namespace.
 fn with_echo<T>(host: &Host, work: impl FnOnce() -> T) -> T {
     let address = inner(host.number);
     let socket = host.inside(|| UdpSocket::bind((address, ECHO)).unwrap());
@@ -218,7 +218,7 @@ fn with_echo<T>(host: &Host, work: impl FnOnce() -> T) -> T {
     })
 }
 
-/// Sends to the echo until it answers; gives how long that took.
+/// Sends datagrams until the echo replies, and returns how long that took.
 fn ping(from: &Host, to: &Host, limit: Duration) -> Option<Duration> {
     from.inside(|| {
         let begun = Instant::now();

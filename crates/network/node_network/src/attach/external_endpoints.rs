@@ -1,8 +1,8 @@
-//! Standalone containers of this node on the cluster's networks, towards the managers.
+//! Requests and releases the addresses of standalone containers on cluster networks.
 //!
-//! Owns: asking for their addresses, giving them back, and mending what a crash left.
-//! Does not know: links. Invariant: an address is in the store before a container has it, and
-//! leaves the store after the container has let go of it or its node leaves.
+//! The managers record such a container as an external endpoint. An address is in their store
+//! before the container uses it, and is removed only after the container has released it or its
+//! node has left. A background task repairs the differences that a crash can leave.
 
 use std::time::Duration;
 
@@ -15,16 +15,16 @@ use types::{Attachment, Connection, ErrorCode, Fault, Guest};
 use super::NetworkAttacher;
 use super::tasks::{CONNECT_MAX, failed, is_final, task_of};
 
-/// How long a container that stops, or a node that leaves, waits for the managers.
+/// How long a stopping container, or a leaving node, waits for the managers.
 const REPORT_MAX: Duration = Duration::from_secs(2);
-/// How soon a guest that differs from the managers' record is noticed.
+/// How soon a difference from the managers' record is noticed.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
-/// Each report is a connection to the leader.
+/// Each report needs a connection to the leader.
 const REPORTS_AT_A_TIME: usize = 16;
 
 impl NetworkAttacher {
-    /// Fills in the outline's addresses on networks of the cluster. Asks the managers unless the
-    /// container has all that it wants.
+    /// Fills in the plan's addresses on cluster networks. It calls the managers unless the
+    /// container already has all that it needs.
     pub(super) async fn admit(
         &self,
         id: &str,
@@ -61,7 +61,8 @@ impl NetworkAttacher {
         Ok(())
     }
 
-    /// Tells the managers what a container has now; after a failure `keep_guests` does.
+    /// Reports a container's current networks to the managers. After a failure, the background task
+    /// retries.
     pub(super) async fn report_guest(&self, id: &str) {
         if self.managers.info_now().is_some_and(|facts| facts.connected)
             && let Err(fault) = self.try_report(id).await
@@ -76,7 +77,7 @@ impl NetworkAttacher {
         timeout(REPORT_MAX, report).await.unwrap_or_else(|_| Err(late()))
     }
 
-    /// Keeps the managers' records equal to what is attached here, until it is dropped.
+    /// Keeps the managers' records equal to what is attached here, until the future is dropped.
     pub async fn keep_guests(&self) {
         loop {
             tokio::time::sleep(LOOK_PERIOD).await;
@@ -101,8 +102,8 @@ impl NetworkAttacher {
         }
     }
 
-    /// Gives all addresses back before this node leaves. Without an answer they stay until the
-    /// node or the network is removed.
+    /// Releases all addresses before this node leaves. If the managers do not respond, they stay
+    /// allocated until the node or the network is removed.
     pub async fn release_guests(&self) {
         let mut ids = self.standalone_attachments();
         ids.retain(|id| {
@@ -132,7 +133,7 @@ impl NetworkAttacher {
     }
 }
 
-/// The container's links to networks of the cluster.
+/// Returns the container's links to cluster networks.
 pub(super) fn connections(container: &LocalContainer) -> Vec<Connection> {
     let ends = container.links.iter().filter(|end| end.asked_by == AskedBy::Managers);
     ends.filter_map(|end| {

@@ -1,9 +1,7 @@
-//! Networks of standalone containers, for whoever keeps the containers.
+//! Attaches standalone containers to local and cluster networks.
 //!
-//! Owns: finding a network here or in the cluster, and the order of managers and data path.
-//! Does not know: containers, what is stored of them.
-//! Invariant: one change of a container at a time; managers are needed only for something new on
-//! a network of the cluster.
+//! Each container is changed by one call at a time. The managers are needed only to add something
+//! on a cluster network.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, Weak};
@@ -43,8 +41,8 @@ impl Turns {
 }
 
 impl NetworkAttacher {
-    /// Makes the container's network namespace, or brings the one that is there to this state;
-    /// addresses and chosen ports are kept. On a failure all is as before.
+    /// Creates the container's network namespace, or brings the existing one to this state.
+    /// Addresses and chosen ports are kept. On failure, nothing has changed.
     pub async fn attach_standalone(
         &self,
         wanted: &StandaloneNetwork,
@@ -73,7 +71,7 @@ impl NetworkAttacher {
         attached
     }
 
-    /// Removes the container's namespace. Managers that do not answer soon learn of it later.
+    /// Removes the container's namespace. If the managers do not respond soon, they are told later.
     pub async fn detach_standalone(&self, id: &str) -> Result<(), Fault> {
         let _turn = self.turns.take(id).await;
         let known = self.network.standalone(id).unwrap_or_default();
@@ -84,28 +82,29 @@ impl NetworkAttacher {
         Ok(())
     }
 
-    /// Ids of the standalone containers that have a namespace.
+    /// Returns the IDs of the standalone containers that have a namespace.
     pub fn standalone_attachments(&self) -> Vec<String> {
         self.network.standalone_ids()
     }
 
-    /// Networks and ports of an attached container, standalone or a task's.
+    /// Returns the networks and ports of an attached container, whether standalone or a task's.
     pub fn network_facts(&self, id: &str) -> Option<NetworkFacts> {
         self.network.facts(id)
     }
 
-    /// Id and name of the network that a user means, of this node or of its cluster.
+    /// Resolves a reference to the ID and name of a local or cluster network.
     pub async fn resolve_network(&self, text: &str) -> Result<(NetworkId, String), Fault> {
         self.find_target(text).await.map(|target| (target.id, target.name))
     }
 
-    /// Refuses settings that can never work. A network that is not known here is no error.
+    /// Rejects settings that can never work. A network that this node does not know is not an
+    /// error.
     pub async fn check_endpoint(&self, endpoint: &Endpoint) -> Result<(), Fault> {
         let target = self.network.find_target(&endpoint.network).ok();
         self.network.check_endpoint(endpoint, target.as_ref())
     }
 
-    /// Warns of ports that other hosts will reach although this host's firewall closes them.
+    /// Warns about ports that other hosts will reach although this host's firewall blocks them.
     pub async fn firewall_warnings(&self, ports: &[PortRequest]) -> Vec<String> {
         self.network.path().firewall_warnings(ports).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "published ports are not compared with the firewall");
@@ -134,7 +133,7 @@ impl NetworkAttacher {
     }
 }
 
-/// A network of the cluster that the container is on: it is found while no manager answers.
+/// Finds a cluster network that the container is already on, which works without a manager.
 fn joined(container: &LocalContainer, text: &str) -> Option<Target> {
     container.links.iter().filter(|end| end.asked_by == AskedBy::Managers).find_map(|end| {
         let (id, name) = (end.network?, end.options.network_name.clone());

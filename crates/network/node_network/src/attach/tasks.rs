@@ -1,10 +1,8 @@
-//! Networks of this node, as its user sees and changes them.
+//! Implements `network create`, `connect` and `disconnect` on a node, and involves the managers for
+//! cluster networks.
 //!
-//! Owns: which of the node's parts a request goes to, the one name space with the cluster's, and
-//! having the managers connect a task.
-//! Does not know: how a network is made or joined.
-//! Invariant: a name that the cluster has, as far as this node can tell, is no network's of its
-//! own; a task that could not be connected in time is not connected.
+//! A local network cannot take a name that the cluster has, as far as this node can tell. If a task
+//! cannot be connected in time, the connection is undone.
 
 use std::time::Duration;
 
@@ -16,15 +14,15 @@ use types::{Attachment, ErrorCode, Fault, LocalNetwork, NetworkId, NetworkSpec, 
 use super::NetworkAttacher;
 use crate::{KnownNetwork, Wishes, name_taken};
 
-/// As docker's: from the request until the container has the interface.
+/// Docker's limit from the request until the container has the interface.
 pub(super) const CONNECT_MAX: Duration = Duration::from_secs(20);
-/// Managers that do not answer do not keep a node from having networks of its own.
+/// Unreachable managers must not keep a node from creating local networks.
 const NAME_CHECK_MAX: Duration = Duration::from_secs(3);
-/// For what was half done.
+/// How long undoing a partial connection may take.
 const TAKE_BACK_MAX: Duration = Duration::from_secs(10);
 
 impl NetworkAttacher {
-    /// Makes a network of this node's own.
+    /// Creates a local network.
     pub async fn create_network(&self, spec: NetworkSpec) -> Result<NetworkId, Fault> {
         if self.cluster_has(&spec.name).await {
             return Err(name_taken(&spec.name));
@@ -34,7 +32,8 @@ impl NetworkAttacher {
         Ok(id)
     }
 
-    /// `true` if the cluster has a network of this name, as far as that can be found out soon.
+    /// Returns `true` if the cluster has a network with this name, as far as that can be found out
+    /// quickly.
     async fn cluster_has(&self, name: &str) -> bool {
         let is_member = self.managers.info().await.member;
         if let Some(state) = self.managers.cluster_state() {
@@ -106,7 +105,7 @@ impl NetworkAttacher {
         }
     }
 
-    /// Of a request whose answer did not come in time.
+    /// Undoes a request whose response did not arrive in time.
     async fn take_back(&self, task: TaskId, network: &str) {
         let taken_back = async {
             let found = self.managers.find_network(network).await?;
@@ -140,7 +139,7 @@ impl NetworkAttacher {
         gone.map_err(|why| failed(&why))
     }
 
-    /// Takes a container off a network that it was connected to. `force`: what is gone is no error.
+    /// Disconnects a container from a network. With `force`, it is not an error if either is gone.
     pub async fn disconnect_network(
         &self,
         network: &str,
@@ -184,11 +183,11 @@ impl NetworkAttacher {
     }
 }
 
-/// A network that somebody means.
+/// The network that a reference means.
 struct Sought {
     id: NetworkId,
     name: String,
-    /// `None`: the cluster's.
+    /// `None` for a cluster network.
     own: Option<LocalNetwork>,
 }
 
@@ -203,7 +202,7 @@ impl From<KnownNetwork> for Sought {
     }
 }
 
-/// Its id is its task's.
+/// A task's container has the task's ID.
 pub(super) fn task_of(id: &str) -> Result<TaskId, Fault> {
     let message = || format!("container {id} is no task's");
     id.parse().map_err(|_| Fault::new(ErrorCode::FailedPrecondition, message()))
@@ -220,7 +219,7 @@ pub(super) const fn is_final(code: ErrorCode) -> bool {
     )
 }
 
-/// Docker's words.
+/// Uses Docker's wording.
 pub(super) fn failed(why: &str) -> Fault {
     let message = format!(
         "attaching to network failed, make sure your network options are correct and check \

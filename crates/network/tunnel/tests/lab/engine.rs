@@ -1,4 +1,4 @@
-//! Engines with each other.
+//! Tests tunnels between Shoal's own engines.
 
 use std::net::{IpAddr, UdpSocket};
 use std::num::NonZeroU16;

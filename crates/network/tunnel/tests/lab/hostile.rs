@@ -1,4 +1,4 @@
-//! Attackers on the wire.
+//! Tests the tunnel against replayed, altered and forged packets.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use tunnel::{DropCause, Lifetime, Offload, PeerConfig, PrivateKey, PublicKey};
 
 use crate::spaces::{Echo, Node, PORT, Wire, eventually, inner, outer, ping};
 
-/// Somebody in the middle, who passes everything on and keeps what goes to the far node.
+/// A relay between two nodes, which forwards everything and records what goes to the far node.
 struct Middle {
     kept: Arc<Mutex<Vec<Vec<u8>>>>,
     /// From which the far node hears the near one.
@@ -138,7 +138,7 @@ fn repeated_altered_and_cut_messages_are_dropped_by_cause() {
     trip().unwrap();
 }
 
-/// A message of somebody who knows the node's public key and nothing else.
+/// Builds an initiation from someone who knows only the node's public key.
 fn strangers_initiation(to: PublicKey) -> Vec<u8> {
     let secret = x25519::StaticSecret::from(*PrivateKey::generate().unwrap().to_bytes());
     let public = x25519::PublicKey::from(*to.as_bytes());

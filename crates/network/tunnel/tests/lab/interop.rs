@@ -1,7 +1,7 @@
-//! Engines with other implementations in user space.
+//! Tests the tunnel against other user-space WireGuard implementations.
 //!
-//! wireguard-go shares no code with ours; `boringtun-cli` is the protocol that ours is made of.
-//! Each makes its device and its socket in one namespace: a host is its own inside here.
+//! wireguard-go shares no code with Shoal, and `boringtun-cli` uses the same protocol library. Both
+//! create their device and their socket in the same namespace.
 
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -13,7 +13,7 @@ use crate::spaces::{
     Echo, MTU, Node, PORT, Space, Wire, container, echo_tcp, eventually, inner, outer, ping, run,
 };
 
-/// A host with another implementation, set up by `wg`.
+/// A host that runs another implementation, configured with `wg`.
 pub(crate) struct Other {
     pub(crate) host: Space,
     number: u8,
@@ -89,7 +89,7 @@ fn base64(bytes: &[u8]) -> String {
     tunnel::PublicKey::from_bytes(bytes.try_into().unwrap()).to_string()
 }
 
-/// Both directions, host to host and through VXLAN, whoever begins.
+/// Checks both directions, host to host and through VXLAN, whichever side starts.
 pub(crate) fn passes_with(program: Option<&str>, bytes: usize) {
     for ours_first in [true, false] {
         let wire = Wire::new();

@@ -1,4 +1,4 @@
-//! Engines with the kernel's own WireGuard, where there is one.
+//! Tests the tunnel against the kernel's WireGuard, if it is available.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use tunnel::Offload;
 use crate::interop::{Other, passes_with};
 use crate::spaces::{Echo, Node, Space, Wire, echo_tcp, inner, ping};
 
-/// `true` if the kernel has WireGuard; where it must have it, its absence is a failure.
+/// Returns `true` if the kernel has WireGuard. Fails if it is missing where it is required.
 #[track_caller]
 fn is_there() -> bool {
     let space = Space::new();

@@ -1,7 +1,6 @@
-//! Engines in network namespaces: with each other, with other implementations, with attackers.
+//! Tests the tunnel's public API in network namespaces.
 //!
-//! Owns: the list of tests by subject. Does not know: the engine's inside; only what is public.
-//! Invariant: every namespace goes with its last descriptor, so nothing is left on the host.
+//! Every namespace disappears with its last descriptor, so nothing is left on the host.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,4 +1,4 @@
-//! Engines that go and come again.
+//! Tests restarts, handovers and key rotation.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::UdpSocket;
@@ -52,7 +52,7 @@ fn descriptors_are_handed_to_a_successor() {
     assert!(Tun::adopt(file.into(), Offload::Tunnel).is_err());
 }
 
-/// A process with an engine of that node, perhaps with another clock.
+/// Spawns a process that runs this node's engine, optionally with a shifted clock.
 fn child(node: &Node, peer: &PeerConfig, clock: Option<&str>) -> Child {
     let mut command = Command::new(std::env::current_exe().unwrap());
     if let Some(offset) = clock {

@@ -1,4 +1,4 @@
-//! Nodes on one wire, and traffic between them.
+//! Test fixtures: nodes in network namespaces on one link, and traffic between them.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -30,12 +30,12 @@ impl Space {
         Self(self.0.try_clone().unwrap())
     }
 
-    /// Something that names it to `ip`.
+    /// Returns a path by which `ip` can refer to the namespace.
     pub(crate) fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }
 
-    /// Does something inside, in a thread of its own.
+    /// Runs `work` inside the namespace, on its own thread.
     pub(crate) fn enter<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         let space = self.try_clone();
         let inside = move || {
@@ -70,7 +70,7 @@ pub(crate) fn run(line: &str) -> String {
     tries(line).unwrap()
 }
 
-/// The wire, 192.0.2.0/24 and fd12::/64.
+/// The shared link, with 192.0.2.0/24 and fd12::/64.
 pub(crate) struct Wire(Space);
 
 impl Wire {
@@ -81,7 +81,7 @@ impl Wire {
         Self(wire)
     }
 
-    /// A host that is 192.0.2.NUMBER.
+    /// Adds a host with the address 192.0.2.NUMBER.
     pub(crate) fn plug(&self, number: u8) -> Space {
         let host = Space::new();
         let far = host.path();
@@ -121,7 +121,7 @@ impl Node {
         node
     }
 
-    /// Two that know each other.
+    /// Creates two nodes that are each other's peer.
     pub(crate) fn pair(most: Offload) -> [Self; 2] {
         let wire = Wire::new();
         let mut nodes = [Self::new(&wire, 1), Self::new(&wire, 2)];
@@ -173,7 +173,7 @@ impl Node {
         self.engine.take().unwrap().stop();
     }
 
-    /// As others are told of it.
+    /// Returns the configuration that its peers need.
     pub(crate) fn config(&self) -> PeerConfig {
         PeerConfig {
             key: self.key.public(),
@@ -191,7 +191,7 @@ impl Node {
         self.engine.as_ref().unwrap().observe()
     }
 
-    /// Of its only peer.
+    /// Returns the status of its only peer.
     pub(crate) fn peer(&self) -> PeerEngineObservation {
         self.observe().peers[0].clone()
     }
@@ -212,7 +212,7 @@ pub(crate) fn outer(number: u8) -> IpAddr {
     [192, 0, 2, number].into()
 }
 
-/// A connection over which so many bytes go and come back; answers how long that took.
+/// Sends this many bytes over a connection and back, and returns how long that took.
 pub(crate) fn echo_tcp(from: &Space, to: &Space, address: IpAddr, bytes: usize) -> Duration {
     let listener = to.enter(move || TcpListener::bind((address, 0)).unwrap());
     let there = listener.local_addr().unwrap();
@@ -264,7 +264,7 @@ impl Echo {
     }
 }
 
-/// Sends datagrams until one is answered; answers how long that took.
+/// Sends datagrams until one is answered, and returns how long that took.
 pub(crate) fn ping(
     from: &Space,
     source: IpAddr,
@@ -299,7 +299,8 @@ fn is_silence(error: &io::Error) -> bool {
     kinds.contains(&error.kind()) || error.raw_os_error() == Some(libc::ECONNREFUSED)
 }
 
-/// A container of a network over the tunnel: VXLAN made where the tunnel is, then moved.
+/// Creates a container on a VXLAN over the tunnel. The device is created in the tunnel's namespace,
+/// and then moved.
 pub(crate) fn container(inside: &Space, own: u8, remote: u8) -> Space {
     let space = Space::new();
     let (local, far) = (inner(own), inner(remote));
@@ -313,7 +314,7 @@ pub(crate) fn container(inside: &Space, own: u8, remote: u8) -> Space {
     space
 }
 
-/// Waits until something is so.
+/// Waits until a condition holds.
 pub(crate) fn eventually(what: &str, mut so: impl FnMut() -> bool) {
     let limit = Instant::now() + PATIENCE;
     while !so() {
@@ -323,7 +324,7 @@ pub(crate) fn eventually(what: &str, mut so: impl FnMut() -> bool) {
 }
 
 pub(crate) const PORT: u16 = 51_900;
-/// Less than the 5 s after which WireGuard tries a handshake again: nothing was lost.
+/// Less than the 5 s after which WireGuard retries a handshake, which shows that nothing was lost.
 pub(crate) const BEFORE_RETRY: Duration = Duration::from_secs(4);
 pub(crate) const MTU: u16 = 1420;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);

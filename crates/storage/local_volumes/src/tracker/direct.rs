@@ -20,7 +20,8 @@ pub(super) struct DirectWrites {
 }
 
 impl DirectWrites {
-    /// Passes an event on, unless it is an end, which has to wait for [`Self::finish_drain`].
+    /// Passes an event on, unless it ends a direct I/O, which has to wait for
+    /// [`Self::finish_drain`].
     pub(super) fn filter(&mut self, event: Event, tell: &mut dyn FnMut(Event)) {
         match event {
             Event::DirectBegun(inode, range) => {

@@ -1,7 +1,6 @@
-//! The kernel's trace events that tell of a changed content.
+//! Describes the ext4 and XFS tracepoints that report changes to a file's content.
 //!
-//! Owns: their names and fields, for ext4 and XFS. Does not know: the buffers that bring them.
-//! Invariant: places of fields are read from the running kernel, whose releases differ in them.
+//! Field offsets differ between kernel releases, so they are read from the running kernel.
 
 use std::io;
 use std::path::Path;
@@ -46,7 +45,7 @@ pub(super) enum Need {
     With(&'static str),
 }
 
-/// An event as this kernel writes it.
+/// The binary layout of a tracepoint's records in this kernel.
 #[derive(Debug)]
 pub(super) struct Layout {
     pub(super) id: u64,
@@ -64,7 +63,7 @@ pub(super) fn of_file_system(folder: &Path) -> io::Result<Vec<Wanted>> {
 }
 
 impl Layout {
-    /// Reads an event's file `format`.
+    /// Parses the tracepoint's `format` file.
     pub(super) fn parse(wanted: &Wanted, format: &str) -> Option<Self> {
         let place =
             |name: Option<&str>| name.map_or(Some(None), |name| field(format, name).map(Some));
@@ -92,7 +91,7 @@ impl Layout {
     }
 }
 
-/// Offset and size, from a line like `field:u64 ino; offset:8; size:8; signed:0;`.
+/// Returns a field's offset and size from a line like `field:u64 ino; offset:8; size:8; signed:0;`.
 pub(super) fn field(format: &str, name: &str) -> Option<(usize, usize)> {
     let (_, rest) = format.split_once(&format!(" {name};\toffset:"))?;
     let (offset, rest) = rest.split_once(";\tsize:")?;
@@ -112,7 +111,7 @@ const fn part(name: &'static str, offset: &'static str, length: &'static str) ->
     Wanted { fields: [Some(offset), Some(length)], ..whole(name) }
 }
 
-/// The ends of writes: they hold also for a writer on the host, which is not frozen.
+/// These fire when a write ends, so they also cover a writer on the host, which is not frozen.
 const EXT4: &[Wanted] = &[
     part("ext4/ext4_da_write_end", "pos", "len"),
     part("ext4/ext4_write_end", "pos", "len"),
@@ -144,8 +143,9 @@ const XFS: &[Wanted] = &[
     Wanted { inode: "ip2_ino", need: Need::IfThere, ..whole("xfs/xfs_exchrange_mappings") },
 ];
 
-/// Both ends, because a disk goes on writing for a frozen program. Only the steps tell writes from
-/// reads: their flags are `IOMAP_WRITE` (1) and `IOMAP_DIRECT` (16).
+/// Direct I/O needs both its start and its end, because the disk keeps writing for a frozen
+/// process. Only the steps distinguish writes from reads, by the flags `IOMAP_WRITE` (1) and
+/// `IOMAP_DIRECT` (16).
 const DIRECT: &[Wanted] = &[
     Wanted {
         meaning: Meaning::DirectBegun,

@@ -1,8 +1,8 @@
-//! Files that programs can write through memory.
+//! Finds the files that processes can write through shared memory mappings.
 //!
-//! Owns: the records of new maps, by perf_event_open(2), and the lists of those that exist.
-//! Does not know: where in such a file was written; the kernel does not tell.
-//! Invariant: a ring that may have been full counts as a loss.
+//! New mappings are reported by perf_event_open(2), and existing ones are read from `/proc`. The
+//! kernel does not say which part of a mapped file was written. If a ring buffer may have
+//! overflowed, events count as lost.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -13,11 +13,12 @@ use nix::sys::stat::makedev;
 use super::trace::owned;
 use super::{Event, number};
 
-/// The new maps of one processor.
+/// The ring buffer that reports the new mappings of one CPU.
 #[derive(Debug)]
 pub(super) struct Ring {
     fd: OwnedFd,
-    /// Of the mapping: a page with the positions, then the records.
+    /// The start of the ring's own mapping: one page with the read and write positions, then the
+    /// records.
     address: usize,
     page: usize,
 }
@@ -64,7 +65,7 @@ impl Ring {
         self.fd.as_fd()
     }
 
-    /// One caller at a time.
+    /// Reads all pending records. Only one caller may do so at a time.
     pub(super) fn drain(&self, device: u64, tell: &mut dyn FnMut(Event)) {
         let (first, head) = (self.load(TAIL) as usize, self.load(HEAD) as usize);
         let mut at = first;
@@ -111,8 +112,8 @@ impl Drop for Ring {
     }
 }
 
-/// Inodes of a process's shared writable maps. Without `device` of all file systems: btrfs names
-/// another one here than to stat(2).
+/// Returns the inodes of a process's shared writable mappings. Without `device`, it returns those
+/// of all file systems, because btrfs reports a different device here than in stat(2).
 pub fn mapped_files(pid: i32, device: Option<u64>) -> Vec<u64> {
     let inode = |line: &str| {
         let mut words = line.split_ascii_whitespace();
@@ -130,8 +131,8 @@ pub fn mapped_files(pid: i32, device: Option<u64>) -> Vec<u64> {
 const HEAD: usize = 1024;
 const TAIL: usize = 1032;
 
-/// The maps of some hundred starts of programs.
+/// Enough for the mappings of a few hundred process starts.
 const RING_BYTES: usize = 512 * 1024;
 
-/// With the longest path.
+/// The size of a record with the longest possible path.
 const RECORD_BYTES_MAX: usize = 8 * 1024;

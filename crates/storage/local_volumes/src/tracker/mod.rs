@@ -1,8 +1,8 @@
-//! Where files were written, as the kernel tells it.
+//! Tracks which parts of which files are written, so that a sync reads only those.
 //!
-//! Owns: the thread that collects events of one file system, and each reader's share of them.
-//! Does not know: volumes; which inode is which file.
-//! Invariant: a reader gets every write since its last turn, or is told that they are not known.
+//! One thread collects the kernel's events for a whole file system, and each [`Watch`] accumulates
+//! its own copy. Files are identified only by inode. A watch either reports every write since the
+//! previous call, or reports that the writes are unknown.
 
 #![allow(unsafe_code)]
 
@@ -37,7 +37,7 @@ pub(crate) struct Tracker {
     thread: Option<JoinHandle<()>>,
 }
 
-/// One reader.
+/// Accumulates the writes to a file system for one reader.
 #[derive(Debug)]
 pub struct Watch {
     tracker: Arc<Tracker>,
@@ -47,7 +47,7 @@ pub struct Watch {
 #[derive(Debug)]
 struct Shared {
     device: u64,
-    /// The kernel's list of the processors that have a buffer here.
+    /// The kernel's list of the CPUs that have a buffer here.
     processors: String,
     trace: Trace,
     rings: Vec<Ring>,
@@ -74,7 +74,7 @@ struct Collected {
     touched: Touched,
 }
 
-/// News of the kernel, with an inode.
+/// An event from the kernel. The first field is the inode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Event {
     Written(u64, Range<u64>),
@@ -95,7 +95,8 @@ enum Event {
 }
 
 impl Tracker {
-    /// Follows the file system of `folder`; `owner` goes into the name of the trace instance.
+    /// Starts tracking the file system that holds `dir`. `owner` becomes part of the trace
+    /// instance's name.
     pub(crate) fn start(folder: &Path, owner: &str) -> io::Result<Arc<Self>> {
         let (device, processors) = (folder.metadata()?.dev(), std::fs::read_to_string(ONLINE)?);
         let numbers = parse_list(&processors).ok_or(io::ErrorKind::InvalidData)?;
@@ -139,7 +140,7 @@ impl Drop for Tracker {
 }
 
 impl Watch {
-    /// The changes since the last call; at the first they are not known.
+    /// Returns the changes since the previous call. The first call reports them as unknown.
     pub fn take(&self) -> Changes {
         let shared = &self.tracker.shared;
         let is_tracked = shared.trace.is_on()
@@ -156,7 +157,8 @@ impl Watch {
         Changes { ranges: changes.ranges.filter(|_| is_tracked), is_tracked, ..changes }
     }
 
-    /// The names and inodes that have changed since the last call; at the first they are not known.
+    /// Returns the names and inodes that changed since the previous call. The first call reports
+    /// them as unknown.
     pub fn take_touched(&self, folder: &Path) -> Touched {
         let shared = &self.tracker.shared;
         let start = || {
@@ -196,7 +198,7 @@ impl Shared {
         }
     }
 
-    /// Empties the kernel's buffers.
+    /// Drains the kernel's buffers.
     fn collect(&self) -> MutexGuard<'_, BTreeMap<u64, Collected>> {
         let mut readers = self.readers.lock().unwrap_or_else(PoisonError::into_inner);
         let mut tell = |event: Event| readers.values_mut().for_each(|one| one.add(&event));
@@ -281,7 +283,7 @@ impl Collected {
     }
 }
 
-/// `0-3,8`.
+/// Parses a list such as `0-3,8`.
 fn parse_list(text: &str) -> Option<Vec<i32>> {
     let mut numbers = Vec::new();
     for part in text.trim().split(',') {
@@ -291,7 +293,7 @@ fn parse_list(text: &str) -> Option<Vec<i32>> {
     Some(numbers)
 }
 
-/// A number of the kernel's, of 2, 4 or 8 bytes.
+/// Reads a native integer of 2, 4 or 8 bytes.
 fn number(bytes: &[u8], (offset, size): (usize, usize)) -> Option<u64> {
     Some(match *bytes.get(offset..offset + size)? {
         [a, b] => u16::from_ne_bytes([a, b]).into(),
@@ -302,11 +304,11 @@ fn number(bytes: &[u8], (offset, size): (usize, usize)) -> Option<u64> {
 
 const ONLINE: &str = "/sys/devices/system/cpu/online";
 
-/// A processor's trace buffer holds what it can write in this time.
+/// A CPU's trace buffer can hold all the events of this period.
 const PERIOD_MS: u8 = 100;
 
-/// Of one reader between two rounds: 16 MB.
+/// The limit for one reader between two syncs, about 16 MB.
 const RANGES_MAX: usize = 1_000_000;
 
-/// Of one reader between two syncs: about 20 MB.
+/// The limit for one reader between two syncs, about 20 MB.
 const NAMES_MAX: usize = 200_000;

@@ -1,9 +1,8 @@
-//! A trace instance of this daemon's own.
+//! Manages the daemon's own ftrace instance, and reads the pages of its ring buffer.
 //!
-//! Owns: the instance, and the pages of its ring buffer, as `events/header_page` and
-//! `events/header_event` of tracefs describe them. Does not know: what events mean.
-//! Invariant: the host's own tracing is not touched, and tracefs is mounted nowhere. When the
-//! daemon is killed the kernel stops the instance and frees its buffer.
+//! The page format is described by `events/header_page` and `events/header_event` in tracefs. The
+//! host's own tracing is left alone, and tracefs is not attached to any mount point. If the daemon
+//! is killed, the kernel stops the instance and frees its buffer.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -21,7 +20,7 @@ use super::{Event, number};
 pub(super) struct Trace {
     _mount: OwnedFd,
     dir: PathBuf,
-    /// Its closing stops the instance.
+    /// Closing this file stops the instance.
     switch: Option<File>,
     pipes: Vec<File>,
     layouts: Vec<Layout>,
@@ -104,7 +103,7 @@ impl Trace {
         }
     }
 
-    /// `None` if events are missing.
+    /// Returns `None` if events were lost.
     fn read_page(&self, page: &[u8], tell: &mut dyn FnMut(Event)) -> Option<()> {
         // The flag for lost events is a high bit of the length, which then fits no page.
         let mut rest = page.get(self.data.0..)?.get(..number(page, self.commit)? as usize)?;
@@ -138,7 +137,8 @@ impl Drop for Trace {
     }
 }
 
-/// Removes the instances that killed daemons have left. The kernel refuses one that is open.
+/// Removes the instances that killed daemons left behind. The kernel refuses to remove one that is
+/// still open.
 fn remove_stopped(instances: &Path) {
     for instance in fs::read_dir(instances).into_iter().flatten().flatten() {
         if instance.file_name().to_string_lossy().starts_with(PREFIX)
@@ -172,5 +172,5 @@ pub(super) unsafe fn owned(result: libc::c_long) -> io::Result<OwnedFd> {
 
 const PREFIX: &str = "shoal-writes-";
 
-/// For each processor: 50,000 events.
+/// The buffer size per CPU, enough for 50,000 events.
 const BUFFER_KB: usize = 2048;

@@ -1,4 +1,5 @@
-//! Images as text: layers with an entry a line, and what is seen of them together.
+//! A text format for test images, with one archive entry per line, and listings of their merged
+//! files.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
@@ -134,7 +135,7 @@ pub(super) fn archive(layer: usize, lines: &[Line]) -> Vec<u8> {
     tar.into_inner().unwrap()
 }
 
-/// Everything below `root`, also what is broken.
+/// Lists everything below `root`, including broken entries.
 pub(super) fn list(root: &Path) -> Listing {
     let (mut listing, mut inodes) = (Listing::new(), BTreeMap::new());
     let mut directories = vec![root.to_owned()];
@@ -179,7 +180,7 @@ pub(super) fn list(root: &Path) -> Listing {
     listing
 }
 
-/// Names of one file say so, by the first of them.
+/// Labels the hard links of each file with the first of their names.
 pub(super) fn name_links(listing: &mut Listing, groups: impl Iterator<Item = Vec<PathBuf>>) {
     for mut group in groups.filter(|group| group.len() > 1) {
         group.sort();

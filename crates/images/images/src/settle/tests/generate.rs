@@ -1,4 +1,4 @@
-//! Images by chance, of a few names, so that their layers are about the same files.
+//! Generates random images from a few names, so that their layers often touch the same files.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::case::{Line, Owner, time};
 use super::model::Tree;
 
-/// Where marks stand in a layer.
+/// Where the whiteouts appear in a layer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Marks {
     /// As the specification recommends.
@@ -47,7 +47,7 @@ impl Chance {
     }
 }
 
-/// The layers of an image; now and then one comes again.
+/// Generates the layers of an image. Occasionally a layer is repeated.
 pub(super) fn image(chance: &mut Chance, marks: Marks) -> Vec<Vec<Line>> {
     let (mut tree, mut layers) = (Tree::default(), Vec::<Vec<Line>>::new());
     for at in 0..2 + chance.number(4) {
@@ -62,7 +62,7 @@ pub(super) fn image(chance: &mut Chance, marks: Marks) -> Vec<Vec<Line>> {
     layers
 }
 
-/// Without links and what goes through them, a layer may lie on any other.
+/// A layer without links, and without paths through them, can be applied to any tree.
 fn fits(tree: &Tree, lines: &[Line]) -> bool {
     lines.iter().all(|line| match line {
         Line::Dir(path, _) | Line::File(path, ..) | Line::Fifo(path, _) => {
@@ -73,7 +73,7 @@ fn fits(tree: &Tree, lines: &[Line]) -> bool {
     })
 }
 
-/// Some entries on top of `below`. What the order of entries would decide is left out.
+/// Generates some entries on top of `below`, avoiding cases that depend on the order of entries.
 fn layer(chance: &mut Chance, below: &Tree, marks: Marks) -> Vec<Line> {
     let mut removed = Vec::new();
     for _ in 0..chance.number(4) {
@@ -126,7 +126,7 @@ fn layer(chance: &mut Chance, below: &Tree, marks: Marks) -> Vec<Line> {
     lines
 }
 
-/// Leaves out marks that go through a link which another mark removes.
+/// Drops whiteouts whose path goes through a symlink that another whiteout removes.
 fn without_circles(below: &Tree, marks: &[Line]) -> Vec<Line> {
     let leads_to = |tree: &Tree, mark: &Line| match mark {
         Line::Remove(path) => tree.real(path),

@@ -1,4 +1,4 @@
-//! The rules of the OCI image specification (layer.md), as a tree in memory.
+//! Models the rules of the OCI image specification (layer.md) with an in-memory tree.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -29,7 +29,7 @@ enum What {
 }
 
 impl Tree {
-    /// Puts a layer on top. Its marks are about what was there before.
+    /// Applies a layer. Its whiteouts affect only what was there before.
     pub(super) fn apply(&mut self, layer: usize, lines: &[Line]) {
         let before = self.clone();
         for line in lines {
@@ -101,7 +101,7 @@ impl Tree {
         resolve(path, link).ok()
     }
 
-    /// With the links of its directories followed.
+    /// Resolves the symlinks in the directories of `path`.
     pub(super) fn real(&self, path: &Path) -> Option<PathBuf> {
         Some(self.resolve(path.parent().unwrap())?.join(path.file_name().unwrap()))
     }
@@ -119,7 +119,7 @@ impl Tree {
         self.nodes.keys().cloned().collect()
     }
 
-    /// Files with one name only: overlayfs copies no more than one up.
+    /// Returns the files that have only one name, because overlayfs copies up only one.
     pub(super) fn single_files(&self) -> Vec<PathBuf> {
         let names = |inode| self.nodes.values().filter(|node| node.inode == inode).count();
         let files = self.nodes.iter().filter(|(_, node)| !matches!(node.what, What::Dir(_)));

@@ -1,8 +1,8 @@
-//! The part of the host's table that is about bridges of the node's own networks.
+//! The host firewall's rules for the bridges of local networks.
 //!
-//! Owns: its rules. Does not know: which bridges there are; they are elements.
-//! Invariant: from one bridge nothing comes to another, nor to what the mesh's containers must not
-//! reach; what did not ask is not let in from outside, and an internal network has no outside.
+//! Bridges are isolated from each other, and from whatever containers on the mesh must not reach.
+//! Unsolicited traffic from outside is dropped, and an internal network has no outside traffic at
+//! all.
 
 use netplan::set;
 
@@ -27,8 +27,8 @@ pub(super) fn sets() -> Vec<Set> {
     sets
 }
 
-/// `gateway` is the host's end of its link to the mesh. What has to do with no bridge is looked at
-/// twice and no more.
+/// `gateway` is the host's end of its link to the mesh. A packet that involves no bridge costs only
+/// two lookups.
 pub(super) fn chains(gateway: &str, vxlan_port: Option<u16>) -> Vec<Chain> {
     let filter = |name, number, rules| Chain::base(name, "filter", number, priority::FILTER, rules);
     let from_bridge = || coming(set::BRIDGES).jump(FROM_BRIDGE);
@@ -41,11 +41,12 @@ pub(super) fn chains(gateway: &str, vxlan_port: Option<u16>) -> Vec<Chain> {
     ]
 }
 
-/// Matches packets that come from a bridge in `set`; `going` matches those that go to one.
+/// Matches packets that come from a bridge in `set`.
 fn coming(set: &str) -> Rule {
     Rule::new().meta(Meta::InLink, 0).within(set, 0)
 }
 
+/// Matches packets that go to a bridge in `set`.
 fn going(set: &str) -> Rule {
     Rule::new().meta(Meta::OutLink, 0).within(set, 0)
 }
@@ -54,7 +55,7 @@ fn vxlan(rule: Rule, port: u16) -> Rule {
     rule.protocol(UDP).load(Base::Transport, 2, 2, 0).is(0, &port.to_be_bytes())
 }
 
-/// On its way from a bridge, to wherever.
+/// Returns the rules for packets that leave a bridge.
 fn from_rules(gateway: &str, vxlan_port: Option<u16>) -> Vec<Rule> {
     let within =
         Rule::new().meta(Meta::InLink, 0).meta(Meta::OutLink, 4).within(set::WITHIN, 0).accept();
@@ -76,7 +77,7 @@ fn from_rules(gateway: &str, vxlan_port: Option<u16>) -> Vec<Rule> {
     rules
 }
 
-/// On its way to a bridge, from elsewhere.
+/// Returns the rules for packets that enter a bridge from elsewhere.
 fn to_rules() -> Vec<Rule> {
     vec![
         going(set::CLOSED).drop(),
@@ -85,7 +86,7 @@ fn to_rules() -> Vec<Rule> {
     ]
 }
 
-/// The node's own ports that are no container's business.
+/// Returns the rules that protect the node's own ports from containers.
 fn input_rules(vxlan_port: Option<u16>) -> Vec<Rule> {
     let mut rules = vec![coming(set::BRIDGES).service(0).within(set::GUARDED, 0).reject()];
     rules.extend(vxlan_port.map(|port| vxlan(coming(set::BRIDGES), port).reject()));
@@ -95,7 +96,7 @@ fn input_rules(vxlan_port: Option<u16>) -> Vec<Rule> {
 const FROM_BRIDGE: &str = "from_bridge";
 const TO_BRIDGE: &str = "to_bridge";
 
-/// Published ports see the container itself: they are reached by way of the mesh.
+/// Traffic to published ports is not masqueraded here, because it goes through the mesh.
 pub(super) fn masquerade(gateway: &str) -> Rule {
     coming(set::MASKED)
         .meta(Meta::InLink, 0)

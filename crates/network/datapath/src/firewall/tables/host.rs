@@ -1,7 +1,7 @@
-//! The host's table: what comes to published ports, what tasks send out, what VXLAN may bring.
+//! The host's nftables table, which forwards published ports, masquerades outbound traffic and
+//! filters VXLAN.
 //!
-//! Owns: its rules. Does not know: services, containers.
-//! Invariant: packets that have nothing to do with us pass without a verdict.
+//! Packets that have nothing to do with Shoal pass without a verdict.
 
 use netplan::{MeshLinks, set};
 
@@ -13,16 +13,16 @@ use crate::kernel::nft::expression::{Base, Family, Rule};
 use crate::kernel::nft::table::{Chain, Table, TimeOuts};
 use crate::kernel::nft::{INET, hook, priority};
 
-/// Parameters that the rules of the host's table are made from.
+/// The parameters of the host's table.
 #[derive(Clone, Debug)]
 pub(crate) struct HostTable<'a> {
     pub(crate) name: &'a str,
     /// The host's end of its link to the mesh.
     pub(crate) gateway: &'a str,
     pub(crate) links: MeshLinks,
-    /// The cluster's, when it is known.
+    /// The cluster's VXLAN port, once it is known.
     pub(crate) vxlan_port: Option<u16>,
-    /// The kernel has objects for time-outs.
+    /// The kernel supports conntrack timeout objects.
     pub(crate) time_outs: bool,
 }
 
@@ -77,8 +77,7 @@ impl HostTable<'_> {
         rules
     }
 
-    /// Returns the rules for packets that leave: those that should be encrypted and are not are
-    /// dropped.
+    /// Returns the rules that drop outgoing packets which should have been encrypted.
     fn sent_rules(&self) -> Vec<Rule> {
         let sealed = self.vxlan_port.map(|port| sealed(port).count(CLEAR_OUT).drop());
         sealed.into_iter().chain(self.untracked_rules()).collect()
@@ -90,7 +89,7 @@ impl HostTable<'_> {
         port.into_iter().map(rule).collect()
     }
 
-    /// To the mesh, with the client's address.
+    /// Returns the rules that forward published ports to the mesh, keeping the client's address.
     fn publish_rules(&self) -> Vec<Rule> {
         let mut rules = self.time_out_rules(Rule::new);
         let (v4, v6) = (self.links.mesh_v4().octets(), self.links.mesh_v6().octets());
@@ -99,7 +98,7 @@ impl HostTable<'_> {
         rules
     }
 
-    /// Where an address of the host has a port for itself.
+    /// Returns the rules for ports that are published on a single address.
     fn bound_rules(&self) -> Vec<Rule> {
         let found = |family: Family, rule: Rule| {
             let rule = rule.destination(family, 0).service(family.registers());
@@ -127,7 +126,8 @@ impl HostTable<'_> {
         TIME_OUTS.iter().map(rule).collect()
     }
 
-    /// From the node itself. IPv6 cannot leave the loopback, so ::1 is somebody else's matter.
+    /// Returns the rules for the node's own connections. IPv6 cannot leave the loopback interface,
+    /// so netd forwards ::1.
     fn own_rules(&self) -> Vec<Rule> {
         let mut localhost = [0; 16];
         localhost[15] = 1;
@@ -161,7 +161,7 @@ fn published_rules() -> Vec<Rule> {
     ]
 }
 
-/// Matches VXLAN packets that have an identifier of ours and a sender that is not on that network.
+/// Matches VXLAN packets with one of Shoal's VNIs from a sender that is not on that network.
 fn foreign(family: Family, port: u16) -> Rule {
     let vni = family.registers();
     vxlan(Rule::of(family), port)
@@ -172,14 +172,13 @@ fn foreign(family: Family, port: u16) -> Rule {
         .jump("foreign")
 }
 
-/// Matches packets that have the identifier of an encrypted network and are not encrypted
-/// themselves.
+/// Matches unencrypted packets with the VNI of an encrypted network.
 fn sealed(port: u16) -> Rule {
     vxlan(Rule::new(), port).load(Base::Transport, 8 + 4, 3, 0).within(set::SEALED, 0)
 }
 
-/// Returns the rules that drop a packet and remember its sender for a while: a peer behind an
-/// address that nobody expects is named by it.
+/// Returns the rules that drop a packet and remember its sender for a while, so that a peer behind
+/// an unexpected address can be reported.
 fn foreign_rules(counter: Option<&str>) -> Vec<Rule> {
     let remember = |family: Family| {
         let rule = Rule::of(family).source(family, 0);
@@ -190,11 +189,11 @@ fn foreign_rules(counter: Option<&str>) -> Vec<Rule> {
     Family::ALL.into_iter().map(remember).chain([last]).collect()
 }
 
-/// Packets of encrypted networks that were not encrypted: dropped on their way in, and out.
+/// Counts the unencrypted packets of encrypted networks that were dropped on the way in.
 pub(crate) const CLEAR_IN: &str = "clear_in";
 pub(crate) const CLEAR_OUT: &str = "clear_out";
 
-/// Sources of packets that were dropped, with the number of the network.
+/// Holds the source and the VNI of dropped packets.
 pub(crate) const STRANGERS4: &str = "foreign4";
 pub(crate) const STRANGERS6: &str = "foreign6";
 
@@ -202,8 +201,8 @@ fn vxlan(rule: Rule, port: u16) -> Rule {
     rule.protocol(UDP).load(Base::Transport, 2, 2, 0).is(0, &port.to_be_bytes())
 }
 
-/// Established connections last for days, whatever the host's own are worth to it; closed ones are
-/// forgotten soon.
+/// Established connections last for days, whatever the host's own settings are. Closed ones expire
+/// quickly.
 const TIME_OUTS: &[TimeOuts] = &[
     TimeOuts {
         name: "tcp",

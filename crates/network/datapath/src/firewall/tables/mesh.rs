@@ -1,12 +1,12 @@
-//! The tables of the mesh namespace: published ports, the way back, and who may go where.
+//! The nftables tables of the mesh namespace, which balance published ports and route their
+//! replies.
 //!
-//! Owns: their rules. Does not know: services, containers.
-//! Invariant: nothing is forwarded but answers, what was translated here, what other nodes send to
-//! a published target of a task of this node, and what tasks send outwards.
+//! The mesh forwards only replies, traffic that it translated itself, traffic from other nodes to a
+//! published target of a local task, and outbound traffic of tasks.
 //!
-//! Only the node that a client came to translates. The node of the task remembers in the mark of
-//! the connection which node that was, and sends answers there: the last bytes of a node's hardware
-//! address are the mark, so they are copied from the first packet, and written into each answer.
+//! Only the node that the client connected to does DNAT. The task's node stores that node in the
+//! connection's mark, and sends replies back to it. The last bytes of a node's MAC address are its
+//! mark, so they are copied from the first packet and written into each reply.
 
 use std::net::IpAddr;
 
@@ -23,7 +23,8 @@ use crate::kernel::nft::expression::{
 use crate::kernel::nft::table::{Chain, Hook, Table};
 use crate::kernel::nft::{INET, NETDEV, hook, priority};
 
-/// `vxlan_port` is the cluster's, when it is known: no container may pretend to be a node.
+/// `vxlan_port` is the cluster's port, once it is known. It is blocked, so that no container can
+/// pose as a node.
 pub(crate) fn table(gateways: &[IpAddr], vxlan_port: Option<u16>) -> Table {
     let mut chains = class_chains(slot);
     chains.push(Chain::plain("find", Family::ALL.into_iter().map(find).collect()));
@@ -81,8 +82,8 @@ fn find(family: Family) -> Rule {
     Rule::of(family).service(0).dispatch(of(family, set::PUBLISHED4, set::PUBLISHED6), 0)
 }
 
-/// Two connections of one client that came through two nodes differ by zone; nobody sends with
-/// another's address.
+/// Conntrack zones separate two connections of one client that came through different nodes.
+/// Spoofed source addresses are dropped.
 fn first_rules() -> Vec<Rule> {
     let zone = Rule::new()
         .in_link(link::VXLAN)
@@ -118,8 +119,8 @@ fn mark_rules() -> Vec<Rule> {
     vec![remember, back]
 }
 
-/// Returns the rules that look up published ports. All packets that come from the host are for one,
-/// and so are those that a task sends to a node's address. Ports of single addresses come first.
+/// Returns the rules that look up published ports, for all packets from the host and for those that
+/// a task sends to a node's address. Ports on single addresses come first.
 fn before_rules() -> Vec<Rule> {
     let mut rules: Vec<Rule> = Family::ALL.into_iter().map(held).collect();
     rules.push(Rule::new().in_link(link::UP).for_here().jump("find"));
@@ -143,7 +144,7 @@ fn before_rules() -> Vec<Rule> {
     rules
 }
 
-/// From the host it comes to the alias of its address, from tasks to the address itself.
+/// From the host, packets arrive at the address's alias, and from tasks at the address itself.
 fn held(family: Family) -> Rule {
     Rule::of(family)
         .not_in_link(link::VXLAN)
@@ -191,7 +192,7 @@ fn forward_rules(vxlan_port: Option<u16>) -> Vec<Rule> {
     rules
 }
 
-/// Answers get the hardware address of the node that they go back through.
+/// Gives each reply the MAC address of the node that it returns through.
 pub(crate) fn return_table() -> Table {
     let rule = Rule::new()
         .meta(Meta::Mark, 0)
@@ -206,6 +207,5 @@ pub(crate) fn return_table() -> Table {
     Table::new(NETDEV, OWN_TABLE, Vec::new(), Vec::new(), vec![chain])
 }
 
-/// Offset of the source in a frame.
 const SOURCE_HARDWARE: u32 = 6;
 const REPLY: u8 = 1;

@@ -1,8 +1,7 @@
-//! The table of a network's namespace: virtual addresses.
+//! The nftables table of an overlay network's namespace, which balances its virtual IPs.
 //!
-//! Owns: its rules. Does not know: services.
-//! Invariant: all protocols and ports of a virtual address lead to the same choice of slots; no
-//! packet leaves with a mark; connections are tracked only where there are virtual addresses.
+//! All protocols and ports of a virtual IP share the same slots, and no packet leaves with a mark.
+//! Connections are tracked only in networks that have virtual IPs.
 
 use std::net::IpAddr;
 
@@ -14,13 +13,14 @@ use crate::kernel::nft::table::{Chain, Table, class_chain, slot_chain};
 use crate::kernel::nft::{INET, hook, priority};
 use crate::kernel::route::octets;
 
-/// Of a network that never had a virtual address. A rule that asks for the state of a connection
-/// would have the kernel track all of them.
+/// Returns the table of a network that has never had a virtual IP. A single rule about connection
+/// state would make the kernel track all connections.
 pub(crate) fn plain() -> Table {
     Table::new(INET, OWN_TABLE, Vec::new(), Vec::new(), guards().into())
 }
 
-/// `gateways` are those of the network's subnets: a task that comes to itself comes from there.
+/// `gateways` are those of the network's subnets. A task that is balanced to itself sees one as the
+/// source.
 pub(crate) fn balancing(gateways: &[IpAddr]) -> Table {
     let mut sets = Vec::new();
     for family in Family::ALL {
@@ -61,7 +61,7 @@ fn class_as_mark(family: Family) -> Rule {
     Rule::of(family).destination(family, 0).map(sets, 0, 0).set_mark(0)
 }
 
-/// The sets of blocks, and how many slots each of them has.
+/// Returns the sets of blocks, and the number of slots in each.
 fn blocks(family: Family) -> (&'static [&'static str], usize) {
     match family {
         Family::V4 => (&set::BLOCKS4, set::PER_BLOCK4),
@@ -69,7 +69,7 @@ fn blocks(family: Family) -> (&'static [&'static str], usize) {
     }
 }
 
-/// Picks a slot. While there are few, what is in the slot is the chain's that it has.
+/// Picks a slot. For small classes, the slot's own chain looks up the backend.
 fn of_class(class: u32) -> Chain {
     let rules = match class as usize <= set::SLOTS_IN_BLOCKS {
         true => vec![Rule::new().random(class, 0).dispatch(set::SLOT, 0)],
@@ -99,23 +99,24 @@ fn of_slot(slot: usize) -> Chain {
     Chain::plain(&slot_chain(slot as u32), Family::ALL.into_iter().map(rule).collect())
 }
 
-/// The packet goes on without the mark, which would choose among the routes outside.
+/// Clears the mark, which would otherwise affect routing outside the namespace.
 fn unmarked(family: Family) -> Rule {
     Rule::of(family).value(0, &[0; 4]).set_mark(0)
 }
 
-/// No container sends with the address of another one, or of nobody here.
+/// Drops packets whose source address is not that of the sending container.
 fn foreign_source() -> Rule {
     Rule::new().in_links(link::TASK_PREFIX).source_lies_elsewhere().drop()
 }
 
-/// The route would refuse it, too, but it says so a few times a second only, and while the sender
-/// is busy with sending, who does not listen before its next attempt.
+/// The route would reject it too, but its errors are rate-limited, and arrive while the sender is
+/// still sending, so it would notice them only on its next attempt.
 fn dead(family: Family) -> Rule {
     Rule::of(family).opens_tcp().for_nobody(family).reset()
 }
 
-/// A task that was led to itself sees the gateway, so that its answer comes back here.
+/// A task that is balanced to itself sees the gateway as the source, so that its reply comes back
+/// here.
 pub(super) fn to_itself(family: Family, gateways: &[IpAddr]) -> Option<Rule> {
     let gateway = gateways.iter().find(|gateway| gateway.is_ipv4() == (family == Family::V4))?;
     let rule = Rule::of(family)

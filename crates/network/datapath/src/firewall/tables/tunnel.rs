@@ -1,8 +1,7 @@
-//! The table of the tunnel's namespace: who may send what.
+//! The nftables table of the tunnel namespace.
 //!
-//! Owns: its rules. Does not know: peers, networks; they are elements.
-//! Invariant: nothing comes out of the tunnel but VXLAN, from a node on the network whose
-//! identifier it has.
+//! Only VXLAN may come out of the tunnel, and only from a node that is on the network with that
+//! VNI.
 
 use netplan::{link, set};
 
@@ -11,7 +10,7 @@ use crate::kernel::nft::expression::{Base, Family, Rule};
 use crate::kernel::nft::table::{Chain, Table};
 use crate::kernel::nft::{INET, hook, priority};
 
-/// `vxlan_port` is the cluster's.
+/// `vxlan_port` is the cluster's VXLAN port.
 pub(crate) fn table(vxlan_port: u16) -> Table {
     let family = Family::V4;
     let sets = vec![members(set::MEMBERS4, &[address_part(family), NUMBER_PART])];
@@ -29,5 +28,5 @@ pub(crate) fn table(vxlan_port: u16) -> Table {
     Table::new(INET, OWN_TABLE, sets, Vec::new(), chains).counting(&[STRANGE])
 }
 
-/// Packets of true peers that they had no business to send.
+/// Counts the packets that authenticated peers were not allowed to send.
 pub(crate) const STRANGE: &str = "strange";

@@ -1,23 +1,21 @@
-//! Rules, expression by expression.
+//! Builds nftables rules from their expressions.
 //!
-//! Owns: the bytes of nftables' expressions.
-//! Does not know: tables, chains, or what a rule is for.
-//! Invariant: register `n` is the n-th of sixteen 32-bit registers; longer values take more.
+//! Register `n` is the n-th of the sixteen 32-bit registers. Longer values occupy several.
 
 use crate::kernel::netlink::Message;
 
-/// One rule under construction: its expressions, and what it says to those who list it.
+/// A rule that is being built: its expressions and its comment.
 #[derive(Clone, Debug)]
 pub(crate) struct Rule(Message, Option<String>);
 
-/// Which packet a jump is about.
+/// An address family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Family {
     V4,
     V6,
 }
 
-/// Where in a packet bytes are taken from.
+/// The header that payload offsets are relative to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Base {
     Link = 0,
@@ -60,7 +58,7 @@ impl Family {
         }
     }
 
-    /// As a frame names it.
+    /// Returns the family's EtherType.
     pub(crate) fn ether_type(self) -> [u8; 2] {
         match self {
             Self::V4 => [0x08, 0x00],
@@ -68,7 +66,7 @@ impl Family {
         }
     }
 
-    /// Registers of an address.
+    /// Returns how many registers an address occupies.
     pub(crate) fn registers(self) -> u32 {
         self.bytes() / 4
     }
@@ -79,12 +77,12 @@ impl Rule {
         Self(Message::fragment(), None)
     }
 
-    /// About packets of one family.
+    /// Starts a rule that matches one address family.
     pub(crate) fn of(family: Family) -> Self {
         Self::new().meta(Meta::Family, 0).is(0, &[family.number()])
     }
 
-    /// Says in words what nft cannot print.
+    /// Adds a comment, for rules that `nft` cannot print meaningfully.
     pub(crate) fn comment(self, text: String) -> Self {
         Self(self.0, Some(text))
     }
@@ -133,12 +131,12 @@ impl Rule {
         self.load(Base::Network, offset, family.bytes(), to)
     }
 
-    /// Protocol and destination port, in two registers.
+    /// Loads the protocol and the destination port into two registers.
     pub(crate) fn service(self, to: u32) -> Self {
         self.meta(Meta::Protocol, to).load(Base::Transport, 2, 2, to + 1)
     }
 
-    /// Writes into the packet; `sum` is the offset of the transport's checksum, to be corrected.
+    /// Writes into the packet. `sum` is the offset of the transport checksum to update.
     pub(crate) fn store(
         self,
         base: Base,
@@ -176,7 +174,7 @@ impl Rule {
         })
     }
 
-    /// `to` becomes those bits of `from` that are in the mask.
+    /// Stores the bits of `from` that are in the mask in `to`.
     pub(crate) fn mask(self, from: u32, to: u32, mask: &[u8]) -> Self {
         self.expression("bitwise", |data| {
             data.number_be(1, register(from))
@@ -211,8 +209,8 @@ impl Rule {
         self.meta(Meta::Protocol, 0).is(0, &[number])
     }
 
-    /// For a UDP port, as iptables asks for it: another form it reads back without the port, and
-    /// saves so.
+    /// Matches a UDP port as iptables does. iptables would read any other form back without the
+    /// port, and then save it that way.
     pub(crate) fn legacy_udp_port(self, port: u16) -> Self {
         let mut info = [0; LEGACY_UDP_BYTES];
         for (at, end) in [0, u16::MAX, port, port].into_iter().enumerate() {
@@ -222,7 +220,7 @@ impl Rule {
             .expression("match", |data| data.text(1, "udp").number_be(2, 0).bytes(3, &info))
     }
 
-    /// It asks for a new connection, RFC 9293 section 3.5.
+    /// Matches a TCP connection request (RFC 9293, section 3.5).
     pub(crate) fn opens_tcp(self) -> Self {
         self.protocol(libc::IPPROTO_TCP as u8)
             .load(Base::Transport, TCP_FLAGS_OFFSET, 1, 0)
@@ -240,28 +238,28 @@ impl Rule {
         })
     }
 
-    /// Puts the key into a set that forgets; a set that is full ends the rule.
+    /// Adds the key to a set with timeouts. If the set is full, the rule ends.
     pub(crate) fn remember(self, set: &str, from: u32) -> Self {
         self.expression("dynset", |data| {
             data.text(1, set).number_be(3, DYNSET_UPDATE).number_be(4, register(from))
         })
     }
 
-    /// The map's value for the key in `from` goes to `to`.
+    /// Looks up the key in `from`, and stores its value in `to`.
     pub(crate) fn map(self, map: &str, from: u32, to: u32) -> Self {
         self.expression("lookup", |data| {
             data.text(1, map).number_be(2, register(from)).number_be(3, register(to))
         })
     }
 
-    /// The map's value is where to go on.
+    /// Looks up the key in a verdict map.
     pub(crate) fn dispatch(self, map: &str, from: u32) -> Self {
         self.expression("lookup", |data| {
             data.text(1, map).number_be(2, register(from)).number_be(3, VERDICT_REGISTER)
         })
     }
 
-    /// A number below `modulus`, by chance.
+    /// Loads a random number below `modulus`.
     pub(crate) fn random(self, modulus: u32, to: u32) -> Self {
         self.expression("numgen", |data| {
             data.number_be(1, register(to)).number_be(2, modulus).number_be(3, 1).number_be(4, 0)
@@ -278,12 +276,12 @@ impl Rule {
         self.expression("ct", |data| data.number_be(1, register(to)).number_be(2, key as u32))
     }
 
-    /// The connection is in one of these states.
+    /// Matches connections in one of these states.
     pub(crate) fn state(self, states: u32) -> Self {
         self.tracked_bits(ConntrackKey::State, states)
     }
 
-    /// Its destination was translated here.
+    /// Matches connections whose destination was translated in this namespace.
     pub(crate) fn translated(self) -> Self {
         self.tracked_bits(ConntrackKey::Status, STATUS_DESTINATION_TRANSLATED)
     }
@@ -298,14 +296,14 @@ impl Rule {
         })
     }
 
-    /// The zone of packets in the connection's first direction.
+    /// Sets the conntrack zone for the connection's original direction.
     pub(crate) fn set_original_zone(self, from: u32) -> Self {
         self.expression("ct", |data| {
             data.number_be(2, ConntrackKey::Zone as u32).bytes(3, &[0]).number_be(4, register(from))
         })
     }
 
-    /// Turns network order into the machine's, or back.
+    /// Converts between network and native byte order.
     pub(crate) fn swap(self, at: u32, size: u32) -> Self {
         self.expression("byteorder", |data| {
             data.number_be(1, register(at))
@@ -316,13 +314,13 @@ impl Rule {
         })
     }
 
-    /// The packet is for an address of the namespace itself.
+    /// Matches packets for one of the namespace's own addresses.
     pub(crate) fn for_here(self) -> Self {
         self.routed_as(libc::RTN_LOCAL)
     }
 
-    /// Nobody has the address that the packet is for. For IPv4 the kernel tells only its own
-    /// addresses from others', and where a packet would leave.
+    /// Matches packets for an address that nobody has. For IPv4, the kernel only reveals whether an
+    /// address is local and where a packet would leave.
     pub(crate) fn for_nobody(self, family: Family) -> Self {
         match family {
             Family::V4 => self
@@ -333,7 +331,7 @@ impl Rule {
         }
     }
 
-    /// Nobody with this source is reached over the link that the packet came by.
+    /// Matches packets whose source is not routed over the link that they arrived on.
     pub(crate) fn source_lies_elsewhere(self) -> Self {
         let fib = self.expression("fib", |data| {
             data.number_be(1, register(0))
@@ -382,24 +380,24 @@ impl Rule {
         self.expression("notrack", |data| data)
     }
 
-    /// Time-outs of a new connection.
+    /// Sets the conntrack timeouts of a new connection.
     pub(crate) fn time_outs(self, name: &str) -> Self {
         self.expression("objref", |data| data.number_be(1, OBJECT_TIME_OUT).text(2, name))
     }
 
-    /// One more for the counter.
+    /// Increments a named counter.
     pub(crate) fn count(self, name: &str) -> Self {
         self.expression("objref", |data| data.number_be(1, OBJECT_COUNTER).text(2, name))
     }
 
-    /// Refused, and said so.
+    /// Rejects the packet with an ICMP error.
     pub(crate) fn reject(self) -> Self {
         self.expression("reject", |data| {
             data.number_be(1, REJECT_ANY_FAMILY).bytes(2, &[REJECT_PROHIBITED])
         })
     }
 
-    /// A connection is refused as by a closed port.
+    /// Rejects a connection with a TCP reset, like a closed port.
     pub(crate) fn reset(self) -> Self {
         self.expression("reject", |data| data.number_be(1, REJECT_RESET).bytes(2, &[0]))
     }
@@ -434,7 +432,7 @@ pub(crate) fn comment(text: &str) -> Vec<u8> {
     [&[COMMENT, text.len() as u8 + 1], text, &[0]].concat()
 }
 
-/// The attributes of a verdict, also as a map's value.
+/// Encodes a verdict, which can also be a map's value.
 pub(crate) fn verdict(data: Message, code: i32, chain: Option<&str>) -> Message {
     data.nested(VERDICT, |data| {
         let data = data.number_be(1, code as u32);
@@ -449,7 +447,7 @@ fn register(number: u32) -> u32 {
     FIRST_REGISTER + number
 }
 
-/// A link's name as a register holds it.
+/// Pads an interface name to the size that it has in a register.
 fn padded(name: &str) -> [u8; 16] {
     let mut bytes = [0; 16];
     let length = name.len().min(15);
@@ -460,7 +458,7 @@ fn padded(name: &str) -> [u8; 16] {
 pub(crate) const NEW: u32 = 8;
 pub(crate) const ESTABLISHED: u32 = 2;
 pub(crate) const RELATED: u32 = 4;
-/// Nobody keeps its connection.
+/// The packet is exempt from connection tracking.
 pub(crate) const UNTRACKED: u32 = 64;
 
 pub(crate) const DROP: i32 = 0;
@@ -498,7 +496,7 @@ const FIRST_REGISTER: u32 = 8;
 pub(crate) const VERDICT_REGISTER: u32 = 0;
 
 pub(crate) const COMMENT: u8 = 0;
-/// nft's own bound, with the end.
+/// The limit of `nft`, including the terminator.
 const COMMENT_BYTES_MAX: usize = 127;
 
 pub(crate) const LIST_ELEMENT: u16 = 1;

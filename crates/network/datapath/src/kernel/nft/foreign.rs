@@ -1,8 +1,6 @@
-//! Rules in chains of others.
+//! Reads, adds and deletes single rules in chains that Shoal does not own.
 //!
-//! Owns: reading and writing them, one by one.
-//! Does not know: which chains, and why.
-//! Invariant: a rule of ours says so in its comment, and no other is ever removed.
+//! Each of Shoal's rules is identified by its comment, and no other rule is ever deleted.
 
 use std::io;
 
@@ -12,7 +10,7 @@ use super::table::NftSocket;
 use super::{INET, hook};
 use crate::kernel::netlink::{APPEND, Answer, CREATE, Message, attribute, attributes};
 
-/// Somebody's chain, with a hook or without.
+/// Identifies a chain of any table.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ChainName {
     pub(crate) family: u8,
@@ -20,22 +18,22 @@ pub(crate) struct ChainName {
     pub(crate) name: String,
 }
 
-/// One rule of somebody's chain.
+/// A rule in such a chain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ForeignRule {
     pub(crate) handle: u64,
-    /// Empty: none.
+    /// Empty if there is none.
     pub(crate) comment: String,
     /// As the kernel lists them.
     pub(crate) expressions: Vec<u8>,
 }
 
-/// Where a rule of ours is put.
+/// Where to insert one of Shoal's rules.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Foreign<'a> {
     pub(crate) chain: &'a ChainName,
     pub(crate) comment: &'a str,
-    /// `None`: at the end.
+    /// `None` appends the rule.
     pub(crate) before: Option<u64>,
 }
 
@@ -45,7 +43,7 @@ impl NftSocket {
         Ok(answers.iter().filter_map(|answer| parse(answer)).collect())
     }
 
-    /// Rules with this comment in all tables of others.
+    /// Finds the rules with this comment in all tables that Shoal does not own.
     pub(crate) fn commented_rules(&mut self, comment: &str) -> io::Result<Vec<(ChainName, u64)>> {
         let message = Message::new(SUBSYSTEM << 8 | GET_RULE, 0, &[0; 4]);
         let answers = self.raw().dump(message)?;
@@ -58,8 +56,8 @@ impl NftSocket {
         Ok(answers.iter().filter_map(found).collect())
     }
 
-    /// Reads the elements of a set or map of the chain's table; `None`: it is larger, or of another
-    /// kind, than is looked at.
+    /// Reads a set or map of the chain's table. Returns `None` if it is too large, or of an
+    /// unsupported kind.
     pub(crate) fn foreign_members(
         &mut self,
         chain: &ChainName,
@@ -110,7 +108,8 @@ impl NftSocket {
         }
     }
 
-    /// An empty chain before all that filter what is forwarded, in a table of the same name.
+    /// Creates an empty chain that runs before all other forward filters, in a table of the same
+    /// name.
     pub(crate) fn make_user_chain(&mut self, name: &str) -> io::Result<()> {
         let message = |kind| Message::new(SUBSYSTEM << 8 | kind, CREATE, &[INET, 0, 0, 0]);
         let chain = message(NEW_CHAIN)
@@ -136,7 +135,7 @@ fn parse(answer: &[u8]) -> Option<ForeignRule> {
     })
 }
 
-/// Kind, length and value, one after another.
+/// The user data is a sequence of type, length and value.
 fn parse_comment(mut data: &[u8]) -> Option<String> {
     while let [kind, length, rest @ ..] = data {
         let (value, tail) = rest.split_at_checked(usize::from(*length))?;
@@ -180,8 +179,8 @@ const SET_HAS_RANGES: u32 = 0x4;
 const SET_IS_JOINED: u32 = 0x80;
 const ELEMENT_ENDS_RANGE: u32 = 1;
 
-/// Ports and links are few; whoever has more has addresses there, which are not known.
+/// Sets of ports or interfaces are small. A larger one holds addresses, which are unknown anyway.
 const MEMBERS_MAX: usize = 1_000;
 
-/// Before those that an administrator's other tools make.
+/// Runs before the chains of an administrator's other tools.
 const USER_PRIORITY: i32 = -10;

@@ -1,9 +1,7 @@
-//! What one rule does with a packet of which some is known.
+//! Evaluates any nftables or iptables-nft rule against a packet that is only partly known.
 //!
-//! Owns: reading the expressions of anybody's rules, those of iptables among them.
-//! Does not know: chains, sockets.
-//! Invariant: what cannot be known is never said to be so: a rule that asks for it is one that
-//! perhaps is about the packet.
+//! Nothing unknown is ever assumed to match. A rule that depends on an unknown property may or may
+//! not apply.
 
 use super::expression::{
     ACCEPT, Base, ConntrackKey, DROP, Family, GOTO, JUMP, Meta, NEW, RETURN, VALUE,
@@ -11,7 +9,7 @@ use super::expression::{
 use super::expression::{VERDICT, VERDICT_REGISTER};
 use crate::kernel::netlink::{attribute, attributes};
 
-/// Known properties of a packet; `None` is not known.
+/// The known properties of a packet. `None` means unknown.
 #[derive(Clone, Debug)]
 pub(crate) struct Packet {
     pub(crate) family: Family,
@@ -19,31 +17,31 @@ pub(crate) struct Packet {
     pub(crate) out: Option<Link>,
     /// Protocol and destination port.
     pub(crate) service: Option<(u8, u16)>,
-    /// Of its connection.
+    /// The state of its connection.
     pub(crate) state: u32,
     pub(crate) translated: bool,
 }
 
-/// A link by name and number.
+/// An interface, by name and index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Link {
     pub(crate) name: String,
     pub(crate) index: u32,
 }
 
-/// Result of matching a rule against a packet.
+/// Whether a rule matches a packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum About {
     No,
     Perhaps,
-    /// It has all that the rule asks for, which is no more than this.
+    /// The packet matches, and the rule looks at no more than this.
     Yes(PacketDetail),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PacketDetail {
     Nothing,
-    /// Where it comes from and goes to.
+    /// The input and output interfaces.
     Links,
     More,
 }
@@ -56,14 +54,14 @@ pub(crate) enum Verdict {
     Return,
     Jump(String),
     Goto(String),
-    /// It is somebody else's from here on: a program's, a module's.
+    /// The packet is handed to a program or a kernel module.
     Elsewhere,
 }
 
-/// A set or map of somebody's.
+/// The contents of a set or map.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Members {
-    /// Its keys are the ends of ranges.
+    /// Its keys are the bounds of ranges.
     pub(crate) ranges: bool,
     pub(crate) elements: Vec<Member>,
 }
@@ -71,13 +69,13 @@ pub(crate) struct Members {
 #[derive(Clone, Debug)]
 pub(crate) struct Member {
     pub(crate) key: Vec<u8>,
-    /// The first key that is not in the range any more.
+    /// This key is the first one after a range.
     pub(crate) ends: bool,
     pub(crate) verdict: Verdict,
 }
 
-/// Reads a rule's expressions: what it says, also where it is not about the packet; `sets` answers
-/// those that it names, `None` for one that cannot be read.
+/// Evaluates a rule, and returns whether it matches and its verdict. `sets` reads the sets that it
+/// refers to, and returns `None` for an unreadable one.
 pub(crate) fn judge(
     list: &[u8],
     packet: &Packet,
@@ -166,7 +164,7 @@ impl Machine<'_> {
         }
     }
 
-    /// `None`: it cannot be known.
+    /// `None` means that the result is unknown.
     fn decide(&mut self, is_so: Option<bool>) {
         match is_so {
             Some(true) => {}
@@ -314,7 +312,7 @@ impl Machine<'_> {
         }
     }
 
-    /// A map that is not read, and what it leads to.
+    /// Handles a map that is not read, whose result is therefore unknown.
     fn leave_to(&mut self, to: Option<u32>) {
         match to {
             Some(VERDICT_REGISTER) => self.verdict = Verdict::Elsewhere,
@@ -323,7 +321,7 @@ impl Machine<'_> {
         }
     }
 
-    /// As iptables asks by its modules.
+    /// Evaluates a match that iptables implements in a module.
     fn legacy_match(&mut self, data: &[u8]) {
         let name = attribute(data, 1).unwrap_or_default();
         let info = attribute(data, 3).unwrap_or_default();
@@ -395,7 +393,7 @@ impl Members {
     }
 }
 
-/// `true` if an `xt_conntrack_mtinfo2` asks for nothing but states, of which NEW is one.
+/// Returns `true` if an `xt_conntrack_mtinfo2` matches only on states, and NEW is one of them.
 fn takes_new(info: &[u8]) -> bool {
     const STATE: u16 = 1;
     const STATE_ALIAS: u16 = 1 << 13;
@@ -422,7 +420,7 @@ fn number(data: &[u8], kind: u16) -> Option<u32> {
     attribute(data, kind)?.first_chunk().copied().map(u32::from_be_bytes)
 }
 
-/// Four registers of 16 bytes, or sixteen of four, are the same 64 bytes.
+/// The four 16-byte registers and the sixteen 4-byte ones are the same 64 bytes.
 fn place_of(register: u32) -> Option<usize> {
     match register {
         1..=4 => Some((register as usize - 1) * 16),

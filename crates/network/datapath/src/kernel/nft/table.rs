@@ -1,9 +1,7 @@
-//! A table: its constant part, and its elements.
+//! Installs Shoal's nftables tables, reads them back, and edits their set elements in batches.
 //!
-//! Owns: making a table in one transaction, reading it back, editing elements in batches.
-//! Does not know: what a table is for.
-//! Invariant: the constant part of a table is whole or not there at all; its elements are replaced
-//! by transactions of which a packet sees all or nothing.
+//! A table's constant part is installed in one transaction, so it is either complete or absent. A
+//! packet sees all or none of each transaction on its elements.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -27,7 +25,8 @@ pub(crate) struct Table {
     pub(crate) name: String,
     pub(crate) sets: Vec<Set>,
     pub(crate) time_outs: Vec<TimeOuts>,
-    /// Of packets; they stand beside the rules, which are compared as they are.
+    /// Named packet counters. They are separate objects, so that the rules stay constant and can be
+    /// compared.
     pub(crate) counters: &'static [&'static str],
     pub(crate) chains: Vec<Chain>,
     /// Of everything constant; stands in the table itself, for other daemons to see.
@@ -37,7 +36,7 @@ pub(crate) struct Table {
 #[derive(Clone, Debug)]
 pub(crate) struct Set {
     pub(crate) name: &'static str,
-    /// As nft prints keys; six bits a part.
+    /// The type by which `nft` prints keys, with six bits per part.
     pub(crate) key_type: u32,
     pub(crate) key_bytes: u32,
     pub(crate) holds: Holds,
@@ -46,25 +45,25 @@ pub(crate) struct Set {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Holds {
     Members,
-    /// Members that rules put in, and that are forgotten some time later.
+    /// Elements that rules add, and that expire after a while.
     Seen,
     Bytes {
         data_type: u32,
         bytes: u32,
     },
-    /// Numbers of classes, as the mark of a packet has them.
+    /// Size classes, in the form of a packet mark.
     Numbers,
-    /// Ways to the chains of classes, or of slots.
+    /// Jumps to the chains of classes or slots.
     Classes,
     Slots,
 }
 
-/// How long connections are remembered that take part in no packet.
+/// How long idle connections are tracked.
 #[derive(Clone, Debug)]
 pub(crate) struct TimeOuts {
     pub(crate) name: &'static str,
     pub(crate) protocol: u8,
-    /// Seconds by the kernel's number of the state.
+    /// The timeouts, by the kernel's number for each state.
     pub(crate) seconds: &'static [(u16, u32)],
 }
 
@@ -83,17 +82,17 @@ pub(crate) struct Hook {
     pub(crate) link: Option<&'static str>,
 }
 
-/// Result of looking in the kernel for the constant part of a table.
+/// What the kernel has in place of a table's constant part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TableState {
     Nothing,
-    /// A table of this name, made by another build, or by hand.
+    /// A table with this name that another build or an administrator created.
     Other,
-    /// One that says that it is this; its rules are as the print says.
+    /// A table with the same identity, and the fingerprint of its rules.
     This(u64),
 }
 
-/// nftables in one network namespace.
+/// A connection to nftables in one network namespace.
 #[derive(Debug)]
 pub(crate) struct NftSocket(Socket);
 
@@ -128,7 +127,7 @@ impl Table {
         Self { family, name: name.to_owned(), sets, time_outs, counters: &[], chains, identity }
     }
 
-    /// With counters that its rules count with.
+    /// Adds the counters that its rules use.
     pub(crate) fn counting(mut self, counters: &'static [&'static str]) -> Self {
         let mut hasher = DefaultHasher::new();
         (self.identity, counters).hash(&mut hasher);
@@ -148,13 +147,13 @@ impl Table {
         }
     }
 
-    /// The identity as a comment. nft refuses to list anything where a table says what is not kind,
-    /// length and value (libnftnl, `nftnl_udata_parse`).
+    /// Encodes the identity as a comment. `nft` refuses to list anything if a table's user data is
+    /// not in type-length-value form (libnftnl, `nftnl_udata_parse`).
     fn user_data(&self) -> Vec<u8> {
         comment(&format!("shoal {:016x}", self.identity))
     }
 
-    /// Messages that make it where there is none.
+    /// Returns the messages that create the table.
     fn creation(&self) -> Vec<Message> {
         let mut all = vec![self.table(NEW_TABLE, CREATE | EXCLUSIVE)];
         for (number, set) in (1..).zip(&self.sets) {
@@ -243,7 +242,7 @@ impl Table {
             .text(7, hook.kind)
     }
 
-    /// Messages for edits, in their order; neighbours of one kind and set share a message.
+    /// Encodes edits in order. Consecutive edits of the same kind and set share a message.
     fn edits(&self, edits: &[Edit]) -> Vec<Message> {
         let mut all = Vec::new();
         let mut rest = edits;
@@ -304,19 +303,19 @@ impl NftSocket {
         Ok(Self(Socket::open(libc::NETLINK_NETFILTER)?))
     }
 
-    /// For what else nftables is asked.
+    /// Returns the socket, for other nftables requests.
     pub(crate) fn raw(&mut self) -> &mut Socket {
         &mut self.0
     }
 
-    /// Grows with every transaction of anybody in the namespace.
+    /// Returns a number that every transaction in the namespace increments.
     pub(crate) fn generation(&mut self) -> io::Result<u32> {
         let answer = self.0.ask(message(GET_GENERATION, 0, 0))?;
         let id = answer.get(4..).and_then(|rest| attribute(rest, 1));
         Ok(id.and_then(|bytes| bytes.first_chunk().copied()).map_or(0, u32::from_be_bytes))
     }
 
-    /// Makes the table, or makes it anew in one transaction; answers its print.
+    /// Creates or replaces the table in one transaction, and returns the fingerprint of its rules.
     pub(crate) fn install(&mut self, table: &Table, elements: &[Edit]) -> io::Result<u64> {
         if self.is_there(table)? {
             // A packet sees one or the other.
@@ -337,9 +336,9 @@ impl NftSocket {
         }
     }
 
-    /// Carries out edits: few are one transaction, very many several. `generation` is that of the
-    /// last look; answers the one that the edits leave, or [`UNKNOWN`] when somebody else changed
-    /// something since then.
+    /// Applies edits, in several transactions if there are very many. `generation` is the one that
+    /// was seen last. Returns the new one, or [`UNKNOWN`] if something else has changed the rules
+    /// since.
     pub(crate) fn edit(
         &mut self,
         table: &Table,
@@ -367,7 +366,7 @@ impl NftSocket {
         self.commit(vec![table(NEW_TABLE, CREATE), table(DELETE_TABLE, 0)])
     }
 
-    /// Removes every table of everybody.
+    /// Removes all tables, whoever owns them.
     #[cfg(test)]
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         self.commit(vec![message(DELETE_TABLE, 0, 0)])
@@ -388,7 +387,7 @@ impl NftSocket {
         self.0.transaction(begin, messages, mark(BATCH_END))
     }
 
-    /// `true` if there is a set of this name, whoever made it.
+    /// Returns `true` if a set with this name exists, whoever created it.
     pub(crate) fn has_set(&mut self, family: u8, table: &str, set: &str) -> io::Result<bool> {
         match self.0.ask(message(GET_SET, 0, family).text(1, table).text(2, set)) {
             Ok(_) => Ok(true),
@@ -397,12 +396,12 @@ impl NftSocket {
         }
     }
 
-    /// `true` if there is a table of this name, whoever made it.
+    /// Returns `true` if a table with this name exists, whoever created it.
     pub(crate) fn is_there(&mut self, table: &Table) -> io::Result<bool> {
         Ok(self.head(table)?.is_some())
     }
 
-    /// Asks the kernel for the table alone, without its contents; `None`: there is none.
+    /// Fetches the table without its contents, or returns `None` if it is missing.
     fn head(&mut self, table: &Table) -> io::Result<Option<Answer>> {
         match self.0.ask(table.table(GET_TABLE, 0)) {
             Ok(answer) => Ok(Some(answer)),
@@ -411,7 +410,7 @@ impl NftSocket {
         }
     }
 
-    /// Looks at the constant part.
+    /// Inspects the table's constant part.
     pub(crate) fn find(&mut self, table: &Table) -> io::Result<TableState> {
         let Some(answer) = self.head(table)? else { return Ok(TableState::Nothing) };
         let said = answer.get(4..).and_then(|rest| attribute(rest, TABLE_USER_DATA));
@@ -440,7 +439,7 @@ impl NftSocket {
         Ok(answers.iter().filter_map(|answer| text(answer.get(4..)?, 2)).collect())
     }
 
-    /// Name, and whether it has a hook.
+    /// Returns each chain's name, and whether it has a hook.
     fn chains(&mut self, table: &Table) -> io::Result<Vec<(String, bool)>> {
         let answers = self.0.dump(table.message(GET_CHAIN, 0))?;
         let ours = answers.iter().filter_map(|answer| {
@@ -452,13 +451,13 @@ impl NftSocket {
         Ok(ours.collect())
     }
 
-    /// The rules as they stand, without what counts transactions.
+    /// Returns the current rules, without the fields that change with every transaction.
     fn rules(&mut self, table: &Table) -> io::Result<Vec<Vec<u8>>> {
         let answers = self.0.dump(table.message(GET_RULE, 0).text(1, &table.name))?;
         Ok(answers.into_iter().map(|answer| answer.get(4..).unwrap_or_default().to_vec()).collect())
     }
 
-    /// Every element of every set of the table, but for what rules put in.
+    /// Returns the elements of all sets, except for those that rules add.
     pub(crate) fn elements(
         &mut self,
         table: &Table,
@@ -481,7 +480,7 @@ impl NftSocket {
         Ok(elements)
     }
 
-    /// Reads the table's counters by name, in packets; a table that is not there has none.
+    /// Returns the table's packet counters by name. A missing table has none.
     pub(crate) fn counts(&mut self, table: &Table) -> io::Result<BTreeMap<String, u64>> {
         let message = table.message(GET_OBJECT, 0).text(1, &table.name);
         let answers = match self.0.dump(message.number_be(3, OBJECT_COUNTER)) {
@@ -500,7 +499,7 @@ impl NftSocket {
         Ok(ours.filter_map(count).collect())
     }
 
-    /// Chains with a hook, of everybody.
+    /// Lists the base chains of all tables.
     pub(crate) fn base_chains(&mut self) -> io::Result<Vec<BaseChain>> {
         let answers = self.0.dump(message(GET_CHAIN, 0, 0))?;
         Ok(answers.iter().filter_map(|answer| parse_base_chain(answer)).collect())
@@ -577,7 +576,7 @@ fn message(kind: u16, flags: u16, family: u8) -> Message {
     Message::new(SUBSYSTEM << 8 | kind, flags, &[family, 0, 0, 0])
 }
 
-/// The generation that one transaction more leaves; the kernel's counter passes over zero.
+/// The kernel's counter skips zero.
 fn after(generation: u32) -> u32 {
     match generation {
         UNKNOWN => UNKNOWN,
@@ -590,16 +589,16 @@ fn mark(kind: u16) -> Message {
     Message::new(kind, 0, &[0, 0, subsystem[0], subsystem[1]])
 }
 
-/// Below the 64 KiB of an attribute, with the largest keys and values of ours.
+/// Stays below the 64 KiB limit of an attribute, even with the largest keys and values.
 const ELEMENTS_PER_MESSAGE: usize = 500;
 
-/// No generation of the kernel's.
+/// A generation that the kernel never uses.
 pub(crate) const UNKNOWN: u32 = 0;
 
-/// The time of a transaction grows faster than its length.
+/// A transaction's duration grows faster than its length.
 const EDITS_PER_TRANSACTION: usize = 2_000;
 
-/// With a short key and value, as most of them have.
+/// The size of a typical element.
 const ELEMENT_BYTES: usize = 40;
 
 const CLASS_CHAIN: char = 'n';
@@ -631,7 +630,7 @@ const SET_IS_MAP: u32 = 8;
 const SET_FORGETS: u32 = 0x10;
 const SET_IS_WRITTEN: u32 = 0x20;
 
-/// Of what rules put in: more say nothing new.
+/// The size limit of a set that rules add to. More elements would say nothing new.
 const SEEN_MAX: u32 = 256;
 const SEEN_MILLIS: u64 = 60_000;
 

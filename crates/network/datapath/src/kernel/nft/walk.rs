@@ -1,9 +1,8 @@
-//! The way of a packet through a table of somebody else.
+//! Traces a packet through another firewall's table, to find out whether and where it is dropped by
+//! default.
 //!
-//! Owns: what becomes of it there, and where the table drops it for want of a better word.
-//! Does not know: why a table drops; what is done about it.
-//! Invariant: a rule that is only perhaps about the packet decides nothing; of what cannot be read
-//! the best is assumed.
+//! A rule that only may match decides nothing, and whatever cannot be read is assumed to let the
+//! packet pass.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,19 +13,19 @@ use super::hook;
 use super::packet::{About, Members, Packet, PacketDetail, Verdict, judge};
 use super::table::{BaseChain, NftSocket};
 
-/// Final decision of one table on a packet.
+/// What one table does with a packet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Fate {
     Passes,
-    /// Nobody said anything of it, and the chain drops what is left.
+    /// No rule matched, and the chain drops what is left.
     Left(RulePosition),
-    /// A rule that is about it.
+    /// A rule that matches it explicitly drops it.
     Refused {
         chain: String,
     },
 }
 
-/// Where there is room for a word about a packet, before the chain's last.
+/// Where a rule can be inserted before a chain's final drop.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RulePosition {
     pub(crate) chain: ChainName,
@@ -34,10 +33,10 @@ pub(crate) struct RulePosition {
     pub(crate) before: Option<u64>,
 }
 
-/// One look at a table: what was read stays as it was.
+/// Traces packets through one table, and caches what it has read.
 pub(crate) struct Walker<'a> {
     socket: &'a mut NftSocket,
-    /// Rules with this comment are passed over.
+    /// Rules with this comment are skipped.
     unseen: &'a str,
     chains: BTreeMap<ChainName, Rc<[ForeignRule]>>,
     sets: BTreeMap<(ChainName, String), Option<Members>>,
@@ -46,9 +45,9 @@ pub(crate) struct Walker<'a> {
     last_word: PacketDetail,
 }
 
-/// How the way through one chain ends.
+/// How the walk through one chain ends.
 enum Way {
-    /// Back to where it came from.
+    /// The packet returns to the calling chain.
     Back,
     Decided(Fate),
 }
@@ -79,7 +78,7 @@ impl<'a> Walker<'a> {
         })
     }
 
-    /// The chains that packets came to, with all their rules.
+    /// Returns the chains that packets reached, with all their rules.
     pub(crate) fn seen(self) -> BTreeMap<ChainName, Rc<[ForeignRule]>> {
         self.chains
     }
@@ -123,7 +122,7 @@ impl<'a> Walker<'a> {
         Ok(Way::Back)
     }
 
-    /// A chain that is one long word for dropping.
+    /// Returns `true` for a chain that does nothing but drop.
     fn only_drops(&mut self, chain: &ChainName, packet: &Packet) -> io::Result<bool> {
         let rules = self.rules(chain)?;
         for rule in rules.iter() {
@@ -170,10 +169,10 @@ impl<'a> Walker<'a> {
     }
 }
 
-/// The kernel's own bound is 16.
+/// The kernel's own limit is 16.
 const DEPTH_MAX: usize = 16;
 
-/// A packet that meets more is somebody's whose tables are not for us to read.
+/// A ruleset in which a packet meets more rules is too large to analyse.
 const RULES_MAX: usize = 10_000;
 
 #[cfg(test)]
@@ -189,13 +188,12 @@ mod tests {
         Rule::new().protocol(17).load(Base::Transport, 2, 2, 0).is(0, &port.to_be_bytes())
     }
 
-    /// Something that nobody knows of the packet.
+    /// Matches on a property of the packet that is unknown.
     fn from_somebody() -> Rule {
         Rule::of(Family::V4).source(Family::V4, 0).is(0, &[192, 0, 2, 7])
     }
 
-    /// Returns the fate of a new datagram to port 4789 that came by `eth0`, with the name of the
-    /// chain that drops it.
+    /// Traces a new datagram to port 4789 from `eth0`, and also returns the chain that drops it.
     fn fate(input: Vec<Rule>, others: Vec<(&'static str, Vec<Rule>)>) -> String {
         let link = Link { name: "eth0".into(), index: 2 };
         let packet = Packet {

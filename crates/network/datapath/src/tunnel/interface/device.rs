@@ -1,9 +1,8 @@
-//! Devices of the tunnel: one for each generation of keys.
+//! Manages the tunnel's devices, one for each key generation.
 //!
-//! Owns: that the kernel's are there with their peers, and that those of user space are usable.
-//! Does not know: which generation leads to whom.
-//! Invariant: a device's datagrams come and go in the host's namespace, the device is in the
-//! tunnel's and was never elsewhere.
+//! It creates and configures the kernel's WireGuard devices, and sets up those that netd creates. A
+//! device sends and receives in the host's namespace, but lives in the tunnel's and has never been
+//! anywhere else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,7 +25,7 @@ use crate::node::{Node, TUNNEL};
 use crate::tunnel::encryption::{TunnelKey, TunnelObservation, TunnelPeer};
 
 impl Node {
-    /// The namespace with its table, and the devices in it.
+    /// Ensures the tunnel's namespace, its table and its devices.
     pub(crate) fn ensure_tunnel(&mut self) -> io::Result<()> {
         if !self.planner.is_tunnelled() {
             return Ok(());
@@ -60,8 +59,7 @@ impl Node {
         Ok(mtu.unwrap_or(UNDERLAY_MTU).clamp(MTU_LEAST + over, MTU_MOST + over) - over)
     }
 
-    /// Removes what is no generation's or somebody else's, makes the kernel's own, and sets up what
-    /// is there.
+    /// Removes obsolete and foreign devices, creates the kernel's, and sets up the rest.
     fn sort_devices(&mut self, backend: EncryptionBackend) -> io::Result<()> {
         let kind = match backend {
             EncryptionBackend::Kernel => wireguard::KIND,
@@ -98,7 +96,7 @@ impl Node {
         Ok(())
     }
 
-    /// The kernel's devices get their keys and peers; what they have seen is noted.
+    /// Gives the kernel's devices their keys and peers, and records their state.
     pub(crate) fn fill_devices(&mut self) -> io::Result<()> {
         let kernel = self.encryption.backend == Some(EncryptionBackend::Kernel);
         let (true, Some(own)) = (kernel, self.own_encryption()) else { return Ok(()) };
@@ -181,8 +179,8 @@ impl Node {
     }
 }
 
-/// How a peer of the kernel's differs from what it should be. Where it was heard last is no
-/// difference, unless it was told to be elsewhere since, or nothing is heard of it.
+/// Returns the change that a kernel peer needs. A learned endpoint is kept, unless another has been
+/// configured since or the peer has gone silent.
 fn difference(peer: &TunnelPeer, there: Option<&Peer>, told: Option<SocketAddr>) -> Option<Set> {
     // Something to send is what makes the kernel begin a handshake.
     let awaited = there.is_none_or(|there| there.handshake.is_zero());
@@ -204,7 +202,7 @@ fn difference(peer: &TunnelPeer, there: Option<&Peer>, told: Option<SocketAddr>)
     (!same).then_some(Set::Put { address, endpoint, keepalive })
 }
 
-/// The private half, as it is stored.
+/// Reads a private key from its file.
 fn read_key(path: &Path) -> io::Result<Zeroizing<[u8; 32]>> {
     let text = Zeroizing::new(fs::read(path)?);
     let mut bytes = Zeroizing::new([0; DECODED_MAX]);
@@ -224,23 +222,23 @@ fn is_dressed(link: &Link, mtu: u32) -> bool {
 
 const TUN: &str = "tun";
 
-/// The kernel's own number of packets is full within a millisecond.
+/// The kernel's default queue fills within a millisecond.
 const QUEUE_PACKETS: u32 = 10_000;
 
-/// Header of IP and of UDP, and what WireGuard adds.
+/// The IP and UDP headers, plus WireGuard's own overhead.
 const OVER_V4: u32 = 20 + 8 + 32;
 const OVER_V6: u32 = 40 + 8 + 32;
 const UNDERLAY_MTU: u32 = 1_500;
 const MTU_LEAST: u32 = 576;
 const MTU_MOST: u32 = 65_000;
 
-/// Most ways through address translation stay open for longer.
+/// Most NAT mappings last longer than this.
 const KEEPALIVE_SECONDS: u16 = 25;
 
-/// No session lives longer.
+/// The longest lifetime of a WireGuard session.
 const SESSION_LIFE: Duration = Duration::from_secs(180);
 
-/// Buffer size for decoding a key, in bytes: the decoder's estimate before it looks at the text.
+/// The size of the decoding buffer. The decoder estimates the size before it reads the text.
 const DECODED_MAX: usize = 36;
 
 #[cfg(test)]

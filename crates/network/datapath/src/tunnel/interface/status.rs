@@ -1,8 +1,6 @@
-//! What is known of the tunnels, for those who watch this node.
+//! Builds the tunnel status for metrics and diagnostics, by matching each device's peers to nodes.
 //!
-//! Owns: whose a peer of a device is, and how old what was seen of it is by now.
-//! Does not know: who reads it, names of metrics.
-//! Invariant: a peer is a node that is told of now: of one that is gone nothing is said.
+//! Only nodes that are in the current network map are reported.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -48,7 +46,7 @@ impl Node {
         }
     }
 
-    /// The tunnels to nodes of a network, as they are now.
+    /// Returns the current state of the tunnels to the nodes of a network.
     pub(crate) fn tunnels_to(
         &mut self,
         network: NetworkId,

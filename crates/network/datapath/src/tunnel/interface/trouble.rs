@@ -1,8 +1,7 @@
-//! What is wrong with the tunnel, in words.
+//! Describes problems with the tunnel: dropped unencrypted packets, and peers that cannot be
+//! reached.
 //!
-//! Owns: counters of packets in clear, what is said of the tunnel to each peer.
-//! Does not know: who reads it.
-//! Invariant: what is counted here was dropped; nothing is said of a tunnel that works.
+//! Every packet that is counted here was dropped. Nothing is reported about a tunnel that works.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +17,7 @@ use crate::node::Node;
 use crate::tunnel::encryption::{PeerObservation, TunnelObservation};
 
 impl Node {
-    /// Packets of encrypted networks that were not encrypted, as long as there were some lately.
+    /// Describes the unencrypted packets of encrypted networks, if there were any recently.
     pub(crate) fn clear_text(&mut self) -> io::Result<Vec<String>> {
         let counts = self.host.counts()?;
         let mut all = Vec::new();
@@ -34,15 +33,15 @@ impl Node {
         Ok(all)
     }
 
-    /// Packets that came through the tunnel for a network that their sender is not on, and whether
-    /// there were some lately.
+    /// Counts the packets that came through the tunnel for a network that their sender is not on,
+    /// and returns whether there were any recently.
     fn count_strange(&mut self) -> io::Result<(u64, bool)> {
         let Some(space) = self.spaces.get_mut(&Scope::Tunnel) else { return Ok((0, false)) };
         let strange = space.counts()?.get(STRANGE).copied().unwrap_or_default();
         Ok((strange, self.has_risen(STRANGE, strange)))
     }
 
-    /// `true` if a counter went up lately.
+    /// Returns `true` if a counter has increased recently.
     fn has_risen(&mut self, counter: &'static str, now: u64) -> bool {
         let known = self.encryption.counted.entry(counter).or_default();
         // A table that was made anew begins at nothing.
@@ -55,7 +54,7 @@ impl Node {
 }
 
 impl Node {
-    /// Adds what is seen of the tunnel to the peers of an encrypted network.
+    /// Adds the tunnel's state to the path results of an encrypted network.
     pub(crate) fn check_tunnels(
         &mut self,
         network: NetworkId,
@@ -69,8 +68,8 @@ impl Node {
         Ok(paths)
     }
 
-    /// Looks at the tunnel; answers the numbers of the nodes at its other ends. Of a network that
-    /// is not encrypted there are none.
+    /// Refreshes the tunnel's state, and returns the numbers of its peers. An unencrypted network
+    /// has none.
     pub(super) fn look_at_ends(&mut self, network: NetworkId) -> io::Result<BTreeMap<NodeId, u32>> {
         let part = self.planner.network(network).or(self.planner.ingress());
         if !part.is_some_and(|part| part.id == network && part.encrypted) {
@@ -80,7 +79,7 @@ impl Node {
         Ok(self.encryption.nodes.iter().map(|(number, node)| (node.node, *number)).collect())
     }
 
-    /// `path`: what was measured of it, when something was.
+    /// `path` is the measurement of the peer's path, if there is one.
     pub(super) fn check_tunnel(&self, number: u32, path: Option<&PathCheck>) -> TunnelCheck {
         let mut check = TunnelCheck {
             backend: self.encryption.backend.unwrap_or_default(),
@@ -105,7 +104,7 @@ impl Node {
         check
     }
 
-    /// Why there is no common key.
+    /// Explains why there is no common key.
     fn keyless(&self, node: &TunnelNode) -> String {
         let own = self.encryption.keys.iter().flat_map(BTreeMap::keys).copied().max();
         match own {
@@ -160,7 +159,7 @@ impl Node {
         String::new()
     }
 
-    /// How devices and namespace differ from what they should be, in words.
+    /// Describes how the devices and the namespace differ from the desired state.
     pub(crate) fn tunnel_problems(&mut self) -> io::Result<Vec<String>> {
         let Some(wanted) = self.planner.wanted(Scope::Tunnel) else { return Ok(Vec::new()) };
         let Some(space) = self.spaces.get_mut(&Scope::Tunnel) else {
@@ -191,8 +190,8 @@ impl Node {
     }
 }
 
-/// No session lives longer.
+/// The longest lifetime of a WireGuard session.
 const SESSION_LIFE: Duration = Duration::from_secs(180);
 
-/// For so long after the last one it is said.
+/// How long a problem is reported after its last packet.
 const RISEN_PERIOD: Duration = Duration::from_secs(300);

@@ -1,9 +1,6 @@
-//! The kernel's WireGuard: its messages.
+//! Reads and configures the kernel's WireGuard devices over generic netlink.
 //!
-//! Owns: reading a device, and setting what differs.
-//! Does not know: which peers there should be.
-//! Invariant: a peer has exactly one address inside; a private key is sent to the kernel and
-//! nowhere else.
+//! Each peer has exactly one allowed address. A private key is sent to the kernel and nowhere else.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +13,7 @@ use crate::kernel::netlink::{CREATE, EXCLUSIVE, Message, Socket, attribute, attr
 use crate::kernel::route::{Elsewhere, RouteSocket, link_header, octets, parse_ip};
 use crate::namespace::persistent::in_new;
 
-/// Generic netlink to one family of the kernel's, in the namespace where it was opened.
+/// A generic netlink socket for one family, in the namespace in which it was opened.
 #[derive(Debug)]
 pub(crate) struct Generic {
     socket: Socket,
@@ -43,38 +40,38 @@ impl Generic {
     }
 }
 
-/// A peer as the kernel has it.
+/// A peer as the kernel reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Peer {
     pub(crate) endpoint: Option<SocketAddr>,
-    /// Addresses inside, with their prefix lengths.
+    /// Its allowed addresses, with their prefix lengths.
     pub(crate) allowed: Vec<(IpAddr, u8)>,
-    /// Seconds; zero: none.
+    /// The interval in seconds, or zero.
     pub(crate) keepalive: u16,
-    /// Of the wall clock; zero: there was none.
+    /// The wall time of the last handshake, or zero.
     pub(crate) handshake: Duration,
     pub(crate) received_bytes: u64,
     pub(crate) sent_bytes: u64,
 }
 
 impl Peer {
-    /// Since the last handshake, by a clock that may have been set meanwhile.
+    /// Returns the time since the last handshake. The clock may have been changed meanwhile.
     pub(crate) fn handshake_age(&self) -> Option<Duration> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         (!self.handshake.is_zero()).then(|| now.saturating_sub(self.handshake))
     }
 }
 
-/// A device as the kernel has it.
+/// A device as the kernel reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Device {
-    /// `None`: it has no private key.
+    /// `None` if it has no private key.
     pub(crate) public: Option<NetworkKey>,
     pub(crate) port: u16,
     pub(crate) peers: BTreeMap<NetworkKey, Peer>,
 }
 
-/// Change to make to a WireGuard peer.
+/// A change to a WireGuard peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Set {
     Remove,
@@ -104,7 +101,7 @@ impl WireGuard {
         Ok(device)
     }
 
-    /// Gives the device a key, which ends all its sessions, and a port.
+    /// Sets the device's key and port. A new key ends all of its sessions.
     pub(crate) fn set_key(&mut self, name: &str, key: &[u8; 32], port: u16) -> io::Result<()> {
         let message = self.0.message(SET_DEVICE).text(DEVICE_NAME, name);
         let message = message.bytes(DEVICE_KEY, key).bytes(DEVICE_PORT, &port.to_ne_bytes());
@@ -116,7 +113,7 @@ impl WireGuard {
         self.0.socket.request(message.bytes(DEVICE_PORT, &port.to_ne_bytes()))
     }
 
-    /// Changes these peers; the others stay.
+    /// Changes these peers, and leaves the others alone.
     pub(crate) fn set_peers(&mut self, name: &str, all: &[(NetworkKey, Set)]) -> io::Result<()> {
         for part in all.chunks(PEERS_PER_MESSAGE) {
             let message = self.0.message(SET_DEVICE).text(DEVICE_NAME, name);
@@ -183,7 +180,7 @@ fn parse_socket_address(bytes: &[u8]) -> Option<SocketAddr> {
     Some((address, port).into())
 }
 
-/// One message of a list; a device with many peers comes in several.
+/// Parses one message of a dump. A device with many peers spans several.
 fn parse_device(bytes: &[u8], device: &mut Device) {
     for (kind, value) in attributes(bytes) {
         match kind {
@@ -231,7 +228,7 @@ fn parse_peer(bytes: &[u8], device: &mut Device) {
     }
 }
 
-/// Makes a device whose datagrams come and go where the request is made.
+/// Creates a device that sends and receives in the namespace of the request.
 pub(crate) fn add_device(device: &Elsewhere<'_>) -> Message {
     of_kind(device.message())
 }
@@ -240,7 +237,7 @@ fn of_kind(message: Message) -> Message {
     message.nested(libc::IFLA_LINKINFO, |info| info.text(libc::IFLA_INFO_KIND, KIND))
 }
 
-/// `true` if the kernel makes WireGuard devices. Asking loads its module where there is one.
+/// Returns `true` if the kernel supports WireGuard. This loads its module if there is one.
 pub(crate) fn probe() -> io::Result<bool> {
     in_new(|| {
         let header = link_header(0, 0);
@@ -254,8 +251,8 @@ pub(crate) fn probe() -> io::Result<bool> {
     })
 }
 
-/// `true` if a link of the calling thread's namespace segments UDP by itself. Older kernels do not
-/// say.
+/// Returns `true` if a link in the calling thread's namespace has UDP segmentation offload. Older
+/// kernels do not report it.
 pub(crate) fn segments_udp(link: u32) -> io::Result<bool> {
     let mut socket = Generic::open("ethtool")?;
     let message = socket.message(ETHTOOL_FEATURES);
@@ -267,7 +264,7 @@ pub(crate) fn segments_udp(link: u32) -> io::Result<bool> {
     Ok(attributes(bits).into_iter().any(|(_, bit)| name(bit) == Some(UDP_SEGMENTATION)))
 }
 
-/// Of links, and of messages about them.
+/// The name of the link type, and of the generic netlink family.
 pub(crate) const KIND: &str = "wireguard";
 
 const CONTROLLER: u16 = 16;
@@ -297,7 +294,7 @@ const ADDRESS_FAMILY: u16 = 1;
 const ADDRESS_ADDRESS: u16 = 2;
 const ADDRESS_PREFIX: u16 = 3;
 
-/// Below the 64 KiB of an attribute: one takes 128 bytes at most.
+/// Stays below the 64 KiB limit of an attribute, at up to 128 bytes per peer.
 const PEERS_PER_MESSAGE: usize = 400;
 
 const ETHTOOL_FEATURES: u8 = 11;
