@@ -16,9 +16,5 @@ pub fn is_digest(text: &str) -> bool {
 
 /// Formats a raw SHA-256 hash as `sha256:…`.
 pub fn digest_text(digest: &[u8]) -> String {
-    let mut text = String::from("sha256:");
-    for byte in digest {
-        text.push_str(&format!("{byte:02x}"));
-    }
-    text
+    format!("sha256:{}", hex::encode(digest))
 }

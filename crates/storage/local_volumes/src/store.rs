@@ -264,7 +264,7 @@ pub fn random_name() -> String {
     let mut bytes = [0; 32];
     // The kernel's own source never fails once the machine has started.
     let _ = ring::rand::SecureRandom::fill(&ring::rand::SystemRandom::new(), &mut bytes);
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(bytes)
 }
 
 /// Treats a damaged record as missing, so that it affects only its own volume. The files stay, and

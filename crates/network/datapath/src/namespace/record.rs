@@ -75,7 +75,7 @@ fn print(container: &LocalContainer) -> String {
     let mut text = format!("{FORMAT}\noutward {}\n", container.outward);
     for link in &container.links {
         let network = link.network.map_or("-".to_owned(), |network| network.to_string());
-        let hardware = link.hardware.map(|byte| format!("{byte:02x}")).concat();
+        let hardware = hex::encode(link.hardware);
         let (by, end) = (asked_by(link.asked_by), text_or_none(&link.link));
         let (v4, v6) = (or_none(link.v4), or_none(link.v6));
         text += &format!("link {network} {by} {} {end} {v4} {v6} {hardware}", link.interface);
