@@ -57,6 +57,7 @@ pub fn rearrange<B: Ord + Clone>(slots: &mut Vec<B>, backends: &BTreeSet<B>) -> 
         backends.iter().take(class).map(|backend| (backend, 0)).collect();
     let mut now: Vec<Option<&B>> = vec![None; class];
     let most = if load.is_empty() { 0 } else { class.div_ceil(load.len()) };
+    // First, remaining backends keep their slots, up to their fair share.
     for (slot, backend) in before.iter().enumerate().take(class) {
         if let Some((name, count)) = load.get_key_value(backend).map(|(k, v)| (*k, *v))
             && count < most
@@ -65,6 +66,7 @@ pub fn rearrange<B: Ord + Clone>(slots: &mut Vec<B>, backends: &BTreeSet<B>) -> 
             load.insert(name, count + 1);
         }
     }
+    // Then each free slot goes to the backend that has the fewest.
     let mut waiting: BTreeSet<(usize, &B)> = load.iter().map(|(b, n)| (*n, *b)).collect();
     for slot in &mut now {
         if slot.is_none()
@@ -74,6 +76,7 @@ pub fn rearrange<B: Ord + Clone>(slots: &mut Vec<B>, backends: &BTreeSet<B>) -> 
             waiting.insert((count + 1, backend));
         }
     }
+    // A new backend may still be short if too few slots were free.
     level(&mut now, waiting);
     *slots = now.into_iter().flatten().cloned().collect();
     let mut steps: Vec<Step<B>> = slots

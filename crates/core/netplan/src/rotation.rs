@@ -99,6 +99,8 @@ impl Rotation {
             let common = || said.keys.iter().filter(|key| self.own.contains_key(key)).copied();
             let before = self.uses.get(number).copied().filter(|used| common().any(|g| g == *used));
             let shaken = common().filter(|key| self.shaken.contains(&(*key, *number))).max();
+            // Keep the current key, or start with the oldest common one. Only a handshake moves a
+            // peer to a newer key, and nothing moves it back.
             let chosen = before.or_else(|| common().min()).max(shaken);
             match chosen {
                 Some(generation) => self.uses.insert(*number, generation),
@@ -116,8 +118,10 @@ impl Rotation {
 
     fn droppable(&mut self, sends_with: u32, now: Millis) -> BTreeSet<u32> {
         let Some((&newest, &made)) = self.own.last_key_value() else { return BTreeSet::new() };
+        // A peer without any keys sends nothing, so it cannot hold up the rotation.
         let using = || self.peers.values().filter(|said| !said.keys.is_empty());
         let unused = sends_with >= newest && using().all(|said| said.sends_with >= newest);
+        // The waiting time starts again if a newer key appears or a peer falls back.
         let known = self.unused_since.filter(|(generation, _)| *generation == newest);
         self.unused_since = unused.then(|| known.unwrap_or((newest, now)));
         let linger = if using().next().is_some() { LINGER } else { Millis(0) };

@@ -76,6 +76,8 @@ pub(crate) async fn keep_layers(inner: &Arc<Inner>) -> LayersKept {
 
 impl Drop for LayersKept {
     fn drop(&mut self) {
+        // Release the lock first: a collection that was requested meanwhile could not take it, and
+        // relies on the last holder to run it.
         self.guard = None;
         if self.inner.sweeping.due.load(Ordering::SeqCst) {
             look_later(&self.inner);

@@ -157,6 +157,8 @@ async fn fetch_layer(
 ) -> Result<(FetchedLayer, bool), RuntimeError> {
     check_descriptor(&layer)?;
     let short: String = layer.digest["sha256:".len()..].chars().take(12).collect();
+    // Look for the layer only after taking its lock, so that a concurrent pull of the same layer is
+    // waited for instead of repeated.
     let turn = store.layer_turn(&place).await;
     if let Some(kept) = store.find_layer(&place) {
         tell(&progress, &short, "Already exists", layer.size, layer.size);

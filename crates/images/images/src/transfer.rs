@@ -199,6 +199,7 @@ impl ImageStore {
             let held: SweepGuard = Arc::new(keep_layers(&self.inner).await);
             // Due when the guard goes, however this ends.
             sweep_later(&self.inner);
+            // Only missing layers are checked, since those that the store has are never fetched.
             let missing = self.missing_layers(&offer)?;
             let diff_ids = &config.rootfs.diff_ids;
             if let Some(at) = missing.iter().find(|at| offer.layers[**at].digest != diff_ids[**at])

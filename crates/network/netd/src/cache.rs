@@ -38,6 +38,7 @@ struct Entry {
 pub(crate) fn key(servers: u64, query: &Query<'_>) -> CacheKey {
     let mut key = Vec::with_capacity(query.question.len() + 12);
     key.extend(servers.to_le_bytes());
+    // These flags and the DNSSEC bit change what a server responds, so they are part of the key.
     let flags = FLAG_RECURSION_DESIRED | FLAG_CHECKING_DISABLED | FLAG_AUTHENTIC_DATA;
     key.extend((query.flags & flags).to_le_bytes());
     key.push(query.edns.map_or(0, |edns| 1 + u8::from(edns.dnssec)));
@@ -64,6 +65,7 @@ impl Cache {
         out.clear();
         out.extend_from_slice(&entry.answer);
         out[..2].copy_from_slice(&query.id.to_be_bytes());
+        // Echo the question as this client wrote it: some randomize its letter case and check it.
         out[HEADER_BYTES..HEADER_BYTES + query.question.len()].copy_from_slice(query.question);
         for at in &entry.ttls {
             let at = usize::from(*at);
@@ -108,6 +110,7 @@ fn lifetime(answer: &[u8]) -> Option<(u32, Vec<u16>)> {
         (word(2), word(4), word(6), word(8), word(10));
     let code = flags & 0xf;
     let total = usize::from(answers) + usize::from(authorities) + usize::from(additional);
+    // Only complete NOERROR (0) and NXDOMAIN (3) responses are cached.
     if flags & FLAG_TRUNCATED != 0 || ![0, 3].contains(&code) || questions != 1 {
         return None;
     }
@@ -119,6 +122,7 @@ fn lifetime(answer: &[u8]) -> Option<(u32, Vec<u16>)> {
     for index in 0..total {
         let record = record_at(answer, at)?;
         at = record.end;
+        // The TTL field of an OPT record holds flags, not a time.
         if record.kind == TYPE_OPT {
             continue;
         }
@@ -133,6 +137,7 @@ fn lifetime(answer: &[u8]) -> Option<(u32, Vec<u16>)> {
         }
     }
     let is_negative = answers == 0 || code == 3;
+    // A negative response without an SOA record is not cached (RFC 2308, 5).
     let ttl = if is_negative {
         negative?.min(shortest).min(NEGATIVE_SECS_MAX)
     } else {

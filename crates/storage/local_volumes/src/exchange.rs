@@ -177,6 +177,7 @@ impl VolumeStore {
             if !self.dir().join(&kept).exists() {
                 return kept;
             }
+            // The name has a resolution of one second, so try the next second.
             at += 1_000;
         }
     }

@@ -35,6 +35,7 @@ impl LeaseState {
     }
 
     fn kill_ms(&self) -> u64 {
+        // Zero means no deadline to the shim, so a deadline in the past is sent as 1.
         self.lease.map_or(0, |lease| lease.kill_at.0.max(1))
     }
 

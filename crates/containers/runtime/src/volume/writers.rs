@@ -182,6 +182,7 @@ impl VolumeWriters {
         alive.retain(|one| one.phase().is_alive());
         let mut holds = alive.iter().map(|one| Hold::open(one)).collect::<io::Result<Vec<_>>>()?;
         (self.began, self.prolonged) = (Instant::now(), Instant::now());
+        // Send all requests before waiting for any response, so the containers freeze in parallel.
         holds.iter_mut().for_each(|hold| hold.send(&Request::Freeze { until_ms: hold_end() }));
         if let Some(at) = holds.iter_mut().position(|hold| !hold.is_frozen()) {
             return Err(busy(&alive[at], "does not stand still within a second"));
@@ -244,6 +245,7 @@ impl Writers for VolumeWriters {
     }
 
     fn thaw(&mut self) -> bool {
+        // A container that started or exited during the freeze may have written to the volume.
         let is_same = self.phases().iter().all(|one| self.phases.contains(one));
         self.holds.iter_mut().for_each(|hold| hold.send(&Request::Thaw));
         // Each answers before its turn is given back.

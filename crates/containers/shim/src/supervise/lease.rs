@@ -61,6 +61,8 @@ pub(super) fn given(variable: &str) -> Option<u64> {
 /// Returns when to check the deadline again. A timeout does not count the time that the host is
 /// suspended.
 pub(super) fn instant_of(until: u64) -> Instant {
+    // `Instant` stands still during a suspend, so wake up at least once a second to read
+    // `CLOCK_BOOTTIME` again.
     Instant::now() + Duration::from_millis(until.saturating_sub(now()).min(1_000))
 }
 

@@ -54,9 +54,11 @@ impl Shim {
         if is_due {
             if !limit.is_reached {
                 eprintln!("shoal shim: paused, because its volume has not been synced in time");
+                // A container that is frozen without a sync holding it was paused by the user.
                 let is_held = holds.iter().any(|hold| !hold.was_paused);
                 limit.was_paused = !is_held && self.cgroups.is_frozen(group);
             }
+            // The end of a sync must not thaw a container that is over its limit.
             holds.iter_mut().for_each(|hold| hold.was_paused = true);
             if let Err(error) = self.cgroups.begin_freeze(group) {
                 eprintln!("shoal shim: cannot pause the container: {error}");

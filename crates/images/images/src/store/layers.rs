@@ -39,7 +39,10 @@ pub(crate) struct LayerPosition {
 pub(crate) fn places(diff_ids: &[String]) -> Vec<LayerPosition> {
     let mut chain = String::from(CHAINED_NAMES);
     let place = |(at, diff_id): (usize, &String)| {
+        // The chained name covers this layer and all below it, like an OCI chain ID.
         chain = digest_of(format!("{chain} {diff_id}").as_bytes());
+        // overlayfs rejects the same lower directory twice, so a repeated layer cannot share its
+        // name.
         let is_new = !diff_ids[..at].contains(diff_id);
         LayerPosition {
             diff_id: diff_id.clone(),
