@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use base::Millis;
 use interfaces::runtime::RuntimeError;
+use interfaces::runtime_errors::{blocking, io_failed, refused};
 use shim::files;
 use shim::proto::{Attach, Request};
 use tokio::sync::OwnedMutexGuard;
@@ -28,6 +29,8 @@ pub(crate) async fn start(
     if clients.len() > CLIENTS_MAX {
         return Err(refused(step, format!("more than {CLIENTS_MAX} clients are attached")));
     }
+    // The layer lock is always taken first. It keeps a start from mounting the layer while a copy
+    // or a commit has it mounted.
     let (_, layer) = inner.lock_layer(id).await?;
     let (container, turn) = inner.take_turn(id).await?;
     if container.record.standalone().is_some_and(|own| own.run == 0) {
@@ -85,6 +88,7 @@ pub(crate) async fn stop(container: &Arc<Container>, grace: Millis) -> Result<()
         return Ok(());
     }
     container.request(Request::Signal(container.record.stop_signal)).await;
+    // A frozen process does not handle signals until it is thawed.
     container.thaw()?;
     drop(turn);
     let ended = container.wait_for(Phase::has_ended);

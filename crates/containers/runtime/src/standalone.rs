@@ -51,6 +51,9 @@ pub struct StandaloneConfig {
     pub durable: bool,
 }
 
+/// A container's ID, and the settings that were saved with it.
+type SavedSettings = (String, Vec<u8>);
+
 impl ContainerRuntime {
     /// Atomically creates the container with its writable layer and `settings`, and fills its empty
     /// volumes from the image.
@@ -89,9 +92,7 @@ impl ContainerRuntime {
 
     /// Returns the ID and settings of every standalone container. After a power cut, the settings
     /// of one that is not durable may be empty or truncated.
-    pub fn standalone_settings(
-        &self,
-    ) -> BoxFuture<'_, Result<Vec<(String, Vec<u8>)>, RuntimeError>> {
+    pub fn standalone_settings(&self) -> BoxFuture<'_, Result<Vec<SavedSettings>, RuntimeError>> {
         Box::pin(async move {
             let (step, all) = ("read the containers' settings", self.inner.all_containers());
             blocking(step, move || {

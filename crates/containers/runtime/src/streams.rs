@@ -91,24 +91,22 @@ async fn read_ahead(program: Arc<Container>, mut stream: OwnedReadHalf, to: mpsc
 
 impl Reader {
     /// Returns `None` once the connection has closed.
-    pub fn next(&mut self) -> BoxFuture<'_, Option<StreamEvent>> {
-        Box::pin(async move {
-            loop {
-                match self.decoder.next_report().ok()? {
-                    Some(Report::Output { stderr, bytes }) => {
-                        return Some(StreamEvent::Output { stderr, bytes: bytes.into() });
-                    }
-                    Some(Report::Lagged { bytes }) => return Some(StreamEvent::Missed(bytes)),
-                    Some(Report::Exited { code, .. } | Report::Failed { code, .. }) => {
-                        // Whoever reads this asks for the exit code next.
-                        self.program.wait_for(Phase::has_ended).await;
-                        return Some(StreamEvent::Ended(code));
-                    }
-                    Some(_) => {}
-                    None => self.decoder.push(&self.pieces.recv().await?),
+    pub async fn next(&mut self) -> Option<StreamEvent> {
+        loop {
+            match self.decoder.next_report().ok()? {
+                Some(Report::Output { stderr, bytes }) => {
+                    return Some(StreamEvent::Output { stderr, bytes: bytes.into() });
                 }
+                Some(Report::Lagged { bytes }) => return Some(StreamEvent::Missed(bytes)),
+                Some(Report::Exited { code, .. } | Report::Failed { code, .. }) => {
+                    // Whoever reads this asks for the exit code next.
+                    self.program.wait_for(Phase::has_ended).await;
+                    return Some(StreamEvent::Ended(code));
+                }
+                Some(_) => {}
+                None => self.decoder.push(&self.pieces.recv().await?),
             }
-        })
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use images::chunks::pieces;
+use images::diff;
 use images::init::Lower;
 use images::tree::{TreePart, write_seen};
 use interfaces::runtime::{BoxStream, RuntimeError};
@@ -20,7 +21,6 @@ use shim::view::{Access, Scope, View};
 
 use crate::container::{Container, Phase};
 use crate::copy::checked;
-use crate::image::diff;
 use crate::operate::SHIM_END_LIMIT;
 use crate::record::ContainerRecord;
 use crate::standalone::INIT_LAYER;

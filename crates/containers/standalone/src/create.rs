@@ -164,9 +164,11 @@ impl Keeper {
         let runtime = self.runtime();
         for point in settings.mounts.iter_mut().filter(|one| one.mount.kind == MountKind::Volume) {
             let options = point.mount.volume.clone().unwrap_or_default();
-            let mut volume = Volume::default();
-            volume.options = options.driver.unwrap_or_default().options;
-            volume.labels = options.labels;
+            let volume = Volume {
+                options: options.driver.unwrap_or_default().options,
+                labels: options.labels,
+                ..Volume::default()
+            };
             let made = runtime.volumes().create(&point.mount.source, volume).await;
             point.mount.source = made.map_err(fault::of_runtime)?.name;
         }

@@ -87,6 +87,12 @@ impl Pins {
 }
 
 impl Scratch {
+    /// Takes ownership of `path`, so that it is deleted on drop.
+    #[must_use]
+    pub fn adopt(path: PathBuf) -> Self {
+        Self(path)
+    }
+
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0

@@ -13,7 +13,7 @@ use std::{fs, io};
 use interfaces::Clock;
 use replication::frame::Head;
 use replication::{Checksums, Replica, Sender};
-use runtime::{ContainerRuntime, Volume};
+use runtime::Volume;
 use safefs::remove;
 use types::last_copy::{self, Deletion, LastCopy, Permit};
 use types::{ArrivalKind, Scrub, VolumeArrival, VolumeId, retained};

@@ -66,7 +66,8 @@ impl ContainerRuntime {
             let whole = tokio::spawn(async move {
                 let (_held, config) = (held, Arc::new(config));
                 let id = &config.container.id;
-                let _dirs = [inner.container_dir(id), inner.container_run_dir(id)].map(Scratch);
+                let _dirs =
+                    [inner.container_dir(id), inner.container_run_dir(id)].map(Scratch::adopt);
                 let (this, own) = (Arc::clone(&inner), Arc::clone(&config));
                 let container = Arc::new(blocking(STEP, move || prepare(&this, &own)).await?);
                 let followed = follow(&inner, &container, &output).await;

@@ -13,7 +13,7 @@ use shim::oci::Mount as OciMount;
 use types::{BindOptions, FileReference, Mount, MountKind, TmpfsOptions, VolumeOptions};
 
 use super::dockers::stand_in;
-use crate::{hostfiles, kernel};
+use crate::kernel;
 
 /// Finds the volumes and images that mounts refer to.
 pub(crate) trait Sources {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use backup::{Repository, Snapshot, Snapshots};
 use base::Timestamp;
-use runtime::ContainerRuntime;
 use types::volume_policy::VERIFY_COMMAND;
 use types::{RepositoryId, VolumeAction, VolumePhase};
 
