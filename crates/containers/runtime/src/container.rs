@@ -112,6 +112,8 @@ pub(crate) struct Container {
     /// The time until which it may run without contact with the managers, if there is a limit.
     pub(crate) lease: AtomicU64,
     pub(crate) volume_lease: Mutex<LeaseState>,
+    /// The volume mounts in its launch record, once they have been read.
+    pub(crate) volume_mounts: OnceLock<Vec<shim::launch::VolumeUse>>,
     /// The last checks of its health, oldest first.
     checks: watch::Sender<Vec<HealthReport>>,
     /// Features that the container's shim says it has.
@@ -144,6 +146,7 @@ impl Container {
             given: Mutex::new(Vec::new()),
             lease: AtomicU64::new(0),
             volume_lease: Mutex::default(),
+            volume_mounts: OnceLock::new(),
             checks: watch::Sender::new(Vec::new()),
             // No shim of the first release has a standalone container.
             features: AtomicU32::new(u32::from(record.standalone().is_some())),

@@ -169,11 +169,9 @@ impl VolumeStore {
     }
 
     fn kept_name(&self, name: &str) -> String {
-        let (stem, mut at) = (&name[..name.floor_char_boundary(STEM_BYTES_MAX)], now_ms());
+        let mut at = now_ms();
         loop {
-            let (year, month, day, hour, minute, second, _) = Timestamp(at).civil();
-            let kept =
-                format!("{stem}.kept-{year}{month:02}{day:02}-{hour:02}{minute:02}{second:02}");
+            let kept = types::retained::name(name, Timestamp(at));
             if !self.dir().join(&kept).exists() {
                 return kept;
             }
@@ -182,6 +180,3 @@ impl VolumeStore {
         }
     }
 }
-
-/// Leaves space for the suffix within the 255 bytes of a file name.
-const STEM_BYTES_MAX: usize = 234;

@@ -1,7 +1,7 @@
 //! The handle through which the rest of the node reaches its volume workers.
 //!
-//! It connects the workers to the agent and to other nodes. A standby that is a manager is reached at
-//! its own address, so replication to it continues without a leader.
+//! It connects the workers to the agent and to other nodes. A standby that is a manager is reached
+//! at its own address, so replication to it continues without a leader.
 
 use std::sync::Arc;
 

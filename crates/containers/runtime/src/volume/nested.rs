@@ -23,8 +23,14 @@ impl ContainerRuntime {
             {
                 continue;
             }
-            let launch = safefs::read_record::<Launch>(&container.dir.join(files::LAUNCH));
-            let mounts = launch.ok().flatten().map(|one| one.more.volumes).unwrap_or_default();
+            // This is called every second, and a container's mounts never change.
+            if container.volume_mounts.get().is_none() {
+                let launch = safefs::read_record::<Launch>(&container.dir.join(files::LAUNCH));
+                if let Ok(Some(launch)) = launch {
+                    let _ = container.volume_mounts.set(launch.more.volumes);
+                }
+            }
+            let Some(mounts) = container.volume_mounts.get() else { continue };
             for outer in mounts.iter().filter(|mount| mount.path == own) {
                 let inner = mounts
                     .iter()
