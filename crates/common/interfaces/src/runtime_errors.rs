@@ -1,8 +1,8 @@
 //! Constructors for [`RuntimeError`], shared by the crates that manage containers, images and
 //! volumes.
 //!
-//! Each error is a single line that names the failed step and mentions every cause once. A full disk
-//! gets its own variant, because callers react to it differently.
+//! Each error is a single line that names the failed step and mentions every cause once. A full
+//! disk gets its own variant, because callers react to it differently.
 
 use std::error::Error;
 use std::io;

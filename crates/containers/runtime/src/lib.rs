@@ -1,8 +1,8 @@
 //! Runs the containers of one node. [`ContainerRuntime`] implements the `Runtime` interface.
 //!
 //! The runtime owns `containers` in the data directory, and `containers` and `seccomp` in the run
-//! directory. It also opens the node's image and volume stores, and hands them out. It knows nothing
-//! about the cluster or networks.
+//! directory. It also opens the node's image and volume stores, and hands them out. It knows
+//! nothing about the cluster or networks.
 //!
 //! Everything that it creates is either in its own directories or, like cgroups, named after the
 //! daemon's instance ID. Two daemons on one host therefore never touch each other's containers.
@@ -189,8 +189,8 @@ impl ContainerRuntime {
                 }
             }
             for container in &found {
-                // Whose state is not on disk yet says it itself, at once; a shim that does not is seen
-                // as starting until it does or its silence counts as its end.
+                // A shim that has not recorded its state yet reports it at once. One that does not
+                // counts as starting until it does, or until it is declared lost.
                 let settled = container.wait_for(|phase| *phase != Phase::Starting);
                 let _ = tokio::time::timeout(ADOPTION_LIMIT, settled).await;
             }

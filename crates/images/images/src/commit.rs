@@ -85,7 +85,8 @@ impl ImageStore {
             let (sender, receiver) = mpsc::channel(PIECES_MAX);
             let unpacked =
                 blocking(STEP, move || store.unpack_any(&mut ChunkReader::new(receiver)));
-            // Recorded only after this: the reader takes a caller that has gone for the archive's end.
+            // Record the image only after this wait. If the caller is dropped, the reader
+            // sees the end of the input, and would accept a truncated archive.
             let ((), unpacked) = tokio::join!(feed(archive, sender), unpacked);
             let store = Arc::clone(&self.inner.store);
             let made = blocking(STEP, move || {

@@ -57,7 +57,8 @@ impl RegistryClient {
                 line => (line?.client, Follow::Anywhere),
             };
             let origin = url.origin();
-            // The client turns a login in the URL into a header, which the same server may see again.
+            // reqwest turns credentials in the URL into a header. It is sent again after a
+            // redirect only if that stays on the same server.
             let first = client.get(url.clone()).build();
             let first = first.map_err(|error| failed(step, &error.without_url()))?;
             let in_url =

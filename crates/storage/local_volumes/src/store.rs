@@ -1,8 +1,8 @@
 //! Creates, finds and removes volumes.
 //!
-//! Each volume is a directory that holds a record, `volume.json`, and the volume's files in `_data`.
-//! A volume exists only if its record does. A directory without a record is left over from an
-//! interrupted creation or removal.
+//! Each volume is a directory that holds a record, `volume.json`, and the volume's files in
+//! `_data`. A volume exists only if its record does. A directory without a record is left over from
+//! an interrupted creation or removal.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;

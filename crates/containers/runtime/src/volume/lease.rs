@@ -104,7 +104,7 @@ impl ContainerRuntime {
                     state.is_held = true;
                     state.lease.is_some()
                 };
-                // Without a lease from this daemon, the request would lift the one that the shim has.
+                // Without a lease from this daemon, the request would lift the shim's lease.
                 if is_leased {
                     container.send_volume_lease().await;
                 }
