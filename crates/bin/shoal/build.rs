@@ -1,9 +1,8 @@
 //! Links the debug binary at a fixed address.
 //!
-//! Owns: that one linker flag. Invariant: a release binary stays position-independent, for ASLR.
-//!
-//! Unoptimised code has some 450,000 relocations, which the loader would apply at each start. The
-//! integration tests start the binary many thousands of times.
+//! Unoptimised code has about 450,000 relocations, which the loader would apply at every start, and
+//! the integration tests start the binary thousands of times. A release binary stays
+//! position-independent, for ASLR.
 
 use std::env::var;
 

@@ -1,6 +1,6 @@
-//! The daemon's configuration: a TOML file, then the arguments over it.
+//! Loads the daemon's configuration from a TOML file and the command line.
 //!
-//! Owns: its fields and defaults. Invariant: a field that is not known is refused by its name.
+//! Flags override the file. An unknown field in the file is an error that names the field.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -11,12 +11,12 @@ use datapath::EncryptionMode;
 use serde::Deserialize;
 
 const FILE_DEFAULT: &str = "/etc/shoal/shoal.toml";
-/// Of the specification: what is installed, and what is made anew with each boot.
+/// The CDI specification's directories for installed and for generated files.
 const CDI_DIRS_DEFAULT: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 const DATA_DIR_DEFAULT: &str = "/var/lib/shoal";
 const RUN_DIR_DEFAULT: &str = "/run/shoal";
 
-/// The file, as it is written.
+/// The contents of the configuration file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
@@ -56,7 +56,7 @@ struct File {
     tlskey: Option<PathBuf>,
 }
 
-/// Settings that the daemon runs with: the configuration file, with the arguments over it.
+/// The configuration file, with the flags applied.
 #[derive(Clone, Debug)]
 pub(crate) struct Config {
     pub data_dir: PathBuf,
@@ -172,7 +172,7 @@ fn client_files(
     })
 }
 
-/// As docker's `registry-mirrors`: roots of registries, without a path.
+/// Like Docker's `registry-mirrors`, each entry is a registry URL without a path.
 fn mirrors(written: Vec<String>) -> Result<Vec<String>> {
     let is_root = |text: &str| {
         let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
@@ -190,7 +190,7 @@ fn metrics_addr(argument: Option<&str>, file: Option<&str>) -> Result<Option<Soc
     addr(["--metrics-addr", "metrics_addr"], argument, file)
 }
 
-/// An address of the argument or the file, by the name of whichever said it.
+/// Parses the flag or else the file's value. An error names the one that was used.
 fn addr(
     names: [&str; 2],
     argument: Option<&str>,

@@ -1,7 +1,6 @@
-//! The daemon: directories, runtime, network, socket, membership, and their end.
+//! Starts the daemon's parts in order, waits for a signal, and stops them again.
 //!
-//! Owns: the order in which they begin and end.
-//! Does not know: what any of them does. Invariant: containers go on when the daemon ends.
+//! Containers keep running when the daemon exits.
 
 use std::sync::Arc;
 
@@ -19,7 +18,7 @@ use crate::BUILD;
 use crate::config::Config;
 use crate::instance::{Instance, id_source};
 
-/// Threads of the runtime at most; the managers' log has its own.
+/// The most tokio worker threads. The Raft log has a thread of its own.
 const WORKERS_MAX: usize = 4;
 const THREADS_BLOCKING_MAX: usize = 64;
 /// A backup on a share that hangs must not keep the daemon from exiting.
@@ -140,7 +139,7 @@ fn of_node(config: Config, instance: &Instance) -> node::NodeOptions {
     }
 }
 
-/// The run directory may be entered by all, so that the socket's own mode decides.
+/// Everybody may enter the run directory, so that the socket's own mode controls access.
 fn private_run_dir(config: &Config) -> Result<()> {
     use std::os::unix::fs::PermissionsExt;
     pki::private_dir(&config.run_dir)?;

@@ -1,7 +1,6 @@
-//! Which daemon of this machine this is, and that it is alone with its data.
+//! Locks the data directory, and identifies this daemon among others on the same host.
 //!
-//! Owns: the lock of the data directory and the instance's identity.
-//! Invariant: what carries the instance id (cgroups, interfaces, mounts) belongs to this daemon.
+//! Cgroups, interfaces and mounts that carry the instance ID belong to this daemon.
 
 use std::fs::{self, File, OpenOptions};
 use std::path::Path;
@@ -11,8 +10,7 @@ use base::{Id, IdSource};
 use nix::fcntl::{Flock, FlockArg};
 use ring::rand::{SecureRandom, SystemRandom};
 
-/// Characters of the instance id: enough to be unique on a machine, short enough for names of
-/// interfaces.
+/// Long enough to be unique on a host, and short enough for interface names.
 const INSTANCE_CHARS: usize = 8;
 
 /// The lock on a data directory, held while this lives.

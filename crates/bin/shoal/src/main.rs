@@ -1,7 +1,6 @@
-//! One binary: daemon, command line, container shim and netd.
+//! The entry point. One binary is the daemon, the CLI, the container shim and netd.
 //!
-//! Owns: which of them this process is, and the wiring of the daemon.
-//! Does not know: business rules. Invariant: shim and netd branch off before any thread exists.
+//! The shim and netd must branch off before any thread exists.
 
 mod config;
 mod daemon;

@@ -1,8 +1,7 @@
-//! What this node tells Prometheus.
+//! Collects this node's metrics for each Prometheus scrape.
 //!
-//! Owns: gathering the facts when they are asked for, and the port's place in the daemon's life.
-//! Does not know: names of metrics, HTTP. Invariant: nothing is gathered that nobody asks for, and
-//! a membership that waits for others keeps no scrape waiting.
+//! Nothing is collected between scrapes, and a scrape never waits for a membership that is
+//! starting. The `metrics` crate has the metric names and the HTTP server.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -77,7 +76,7 @@ async fn encryption(node: &Node) -> Option<EncryptionFacts> {
     }
 }
 
-/// Of this manager's own copy of the state, in a thread that may take its time.
+/// Reads this manager's copy of the state, on a blocking thread.
 async fn of_manager(cluster: ClusterApi) -> Result<ManagerFacts, Unavailable> {
     let counted = tokio::task::spawn_blocking(move || {
         let (view, latencies) = (cluster.snapshot(), cluster.latencies());
@@ -159,5 +158,5 @@ fn of_encryption(status: datapath::EncryptionStatus) -> EncryptionFacts {
     }
 }
 
-/// Less than a scrape has.
+/// Shorter than the timeout of a scrape.
 const ENCRYPTION_LIMIT: Duration = Duration::from_secs(3);

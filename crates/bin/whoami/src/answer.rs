@@ -1,9 +1,7 @@
-//! What is answered to which request.
+//! Chooses the response to each request.
 //!
-//! Owns: paths, parameters and texts.
-//! Does not know: sockets, threads, memory and the end of the process: those are named as an
-//! [`Effect`] and done by the server.
-//! Invariant: the same request to the same identity gets the same answer.
+//! This module is pure. Side effects, such as exiting or allocating memory, are returned as an
+//! [`Effect`] for the server to perform.
 
 use std::net::SocketAddr;
 
@@ -49,7 +47,7 @@ impl Identity {
     }
 }
 
-/// An answer and what is to be done besides.
+/// A response, and the side effect that goes with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -137,7 +135,7 @@ fn parse_query(query: &str) -> Parameters {
         .collect()
 }
 
-/// `%41` and `+` as in forms; what is not a valid escape stays.
+/// Decodes `%41` and `+` as in forms. An invalid escape is kept.
 fn unescaped(text: &str) -> String {
     let bytes = text.as_bytes();
     let (mut out, mut at) = (Vec::new(), 0);

@@ -1,9 +1,7 @@
-//! An image of this very binary.
+//! Writes a `docker save` archive whose only layer contains this binary.
 //!
-//! Owns: a `docker save` archive with one layer that holds `/whoami`.
-//! Does not know: who loads it.
-//! Invariant: the same binary gives the same archive, byte for byte, and a binary that needs
-//! shared libraries gives none.
+//! The same binary always gives the same bytes. A dynamically linked binary is rejected, because
+//! the image has no libraries.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -86,7 +84,7 @@ fn needs_libraries(program: &[u8]) -> bool {
     })
 }
 
-/// In the words of images.
+/// The CPU architecture, as OCI images name it.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",

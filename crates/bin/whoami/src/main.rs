@@ -1,9 +1,7 @@
-//! A small server that says who answered: for demonstrations and tests.
+//! A small HTTP and UDP server that reports which task responded, for demos and tests.
 //!
-//! Owns: the command line, the environment and the signals.
-//! Does not know: containers, except that it is usually the only process of one.
-//! Invariant: needs no file, no name resolution and no shared library, so that an image of it
-//! needs nothing but the binary. As the first process of a container it ends on SIGTERM, with 0.
+//! It needs no files, DNS or shared libraries, so its image contains only the binary. As PID 1 of a
+//! container it exits with 0 on SIGTERM.
 
 mod answer;
 mod image;

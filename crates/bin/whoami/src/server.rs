@@ -1,9 +1,7 @@
-//! Sockets and threads.
+//! The TCP and UDP sockets, with one thread per connection.
 //!
-//! Owns: both sockets, the connections, and the effects that answers ask for.
-//! Does not know: what is answered to what.
-//! Invariant: at most [`CONNECTIONS_MAX`] threads, [`HEAD_BYTES_MAX`] bytes of a request, and
-//! [`TIME_LIMIT`] for each direction; beyond that a caller is turned away, never waited for.
+//! There are at most [`CONNECTIONS_MAX`] threads, a request has at most [`HEAD_BYTES_MAX`] bytes,
+//! and reads and writes time out after [`TIME_LIMIT`]. A client beyond these limits is rejected.
 
 use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};

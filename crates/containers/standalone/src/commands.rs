@@ -1,7 +1,7 @@
-//! Commands for a container that exists.
+//! The commands for an existing container: start, stop, kill, remove, pause, attach and others.
 //!
-//! Owns: in which state each is allowed, and when it is done. Does not know: how a step is made.
-//! Invariant: a command returns when its effect is there. Callers let it run to its end.
+//! Each command checks that the container's state allows it, and returns only once its effect is in
+//! place. Callers must not cancel a command.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +51,7 @@ impl StopOrder {
 }
 
 impl Pending {
-    /// Of two stops the shorter grace counts. Returns the time when waiting for it is in vain.
+    /// If two stops overlap, the shorter grace period applies. Returns the deadline for the stop.
     fn order_stop(&mut self, order: StopOrder) -> Instant {
         let kill_at =
             self.stop.as_ref().map_or(order.kill_at, |old| old.kill_at).min(order.kill_at);
@@ -61,7 +61,7 @@ impl Pending {
 }
 
 impl Keeper {
-    /// The turn of a container that is not being removed.
+    /// Takes the container's lock, unless it is being removed.
     pub(crate) async fn turn<'a>(&self, container: &'a Standalone) -> Result<Turn<'a>, Fault> {
         let turn = self.catch_up(container).await;
         match container.snapshot() {
@@ -75,7 +75,7 @@ impl Keeper {
         }
     }
 
-    /// Returns `false` if it runs already.
+    /// Returns `false` if the container is already running.
     pub async fn start(&self, container: &Standalone) -> Result<bool, Fault> {
         let turn = self.turn(container).await?;
         if !container.snapshot().running {
@@ -117,7 +117,7 @@ impl Keeper {
         result
     }
 
-    /// Returns `false` if it stands already.
+    /// Returns `false` if the container is already stopped.
     pub async fn stop(&self, container: &Standalone, options: StopOptions) -> Result<bool, Fault> {
         let turn = self.catch_up(container).await;
         self.end_run(container, turn, options.order(&container.settings())).await
@@ -179,7 +179,7 @@ impl Keeper {
         self.send_signal(container, signal).await
     }
 
-    /// Removes a container that stands. `goal` says whether its anonymous volumes go too.
+    /// Removes a stopped container. `goal` says whether to remove its anonymous volumes too.
     pub async fn remove(&self, container: &Standalone, goal: Goal) -> Result<(), Fault> {
         let turn = self.catch_up(container).await;
         let why = match container.snapshot().status() {
@@ -195,7 +195,7 @@ impl Keeper {
         Err(conflict(format!("cannot remove container \"{}\": {why}", container.settings().name)))
     }
 
-    /// The same in any state.
+    /// Removes a container in any state.
     pub async fn kill_and_remove(&self, container: &Standalone, goal: Goal) -> Result<(), Fault> {
         self.remove_in_turn(container, self.catch_up(container).await, goal).await
     }
@@ -264,8 +264,8 @@ impl Keeper {
         }
     }
 
-    /// The streams of the run that goes on, or of the next one from its first byte. The channel
-    /// closes if that start fails.
+    /// Attaches to the current run, or to the next one from its first byte. The channel closes if
+    /// that start fails.
     pub async fn attach(
         &self,
         container: &Standalone,
@@ -356,6 +356,6 @@ async fn within<T>(deadline: Instant, work: impl Future<Output = T>) -> Result<T
     })
 }
 
-/// Longer than the limits of runtime and network together.
+/// Longer than the timeouts of the runtime and the network together.
 const STEP_LIMIT: Duration = Duration::from_secs(180);
 const WAITING_CLIENTS_MAX: usize = 16;

@@ -1,7 +1,6 @@
-//! One standalone container in memory.
+//! The in-memory state of one standalone container, and the requests waiting for its loop.
 //!
-//! Owns: the state that readers see, and the requests that wait for its loop.
-//! Does not know: the runtime. Invariant: the state changes only while the turn is held.
+//! The state changes only while the container's lock is held.
 
 use std::sync::Arc;
 
@@ -23,7 +22,7 @@ pub struct Standalone {
     pub(crate) wake: Notify,
 }
 
-/// A container at one moment.
+/// The state of a container at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
     pub settings: Arc<Settings>,
@@ -49,7 +48,7 @@ pub enum Status {
     Dead,
 }
 
-/// Requests that wait for the loop. A new daemon does without them.
+/// Requests that wait for the loop. They are not stored, so a restart drops them.
 #[derive(Default)]
 pub(crate) struct Pending {
     /// Commands that wait for the result of the next start.

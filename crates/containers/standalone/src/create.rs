@@ -1,7 +1,7 @@
-//! Creation of a standalone container.
+//! Creates a standalone container: reserves its name, and resolves the image, networks, volumes and
+//! other containers that the request refers to.
 //!
-//! Owns: names, and looking up the image, networks, volumes and containers that a request names.
-//! Does not know: the rules for single fields. Invariant: all checks come before the first write.
+//! All checks happen before anything is written.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,7 +18,8 @@ use crate::settings::container_in;
 use crate::{Keeper, Link, MountPoint, Settings, find, locked, spec};
 
 impl Keeper {
-    /// Makes a container; an empty name gets a random one. Returns its long id, and warnings.
+    /// Creates a container, with a random name if `name` is empty. Returns its long ID and any
+    /// warnings.
     pub async fn create(
         &self,
         name: &str,
@@ -202,7 +203,7 @@ impl Keeper {
     }
 }
 
-/// `--mount` makes no folder unless it is told to; `-v` does.
+/// Unlike `-v`, `--mount` creates a missing directory only on request.
 fn check_bind_source(mount: &types::Mount) -> Result<(), Fault> {
     let is_made = mount.bind.as_ref().is_some_and(|bind| bind.create_mountpoint);
     if mount.kind != MountKind::Bind || is_made || Path::new(&mount.source).exists() {

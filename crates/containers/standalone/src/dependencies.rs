@@ -1,7 +1,7 @@
-//! The order of containers at boot and at shutdown.
+//! Orders containers at boot and at shutdown.
 //!
-//! Owns: which container needs which: by namespaces, volumes, links and Compose's label.
-//! Does not know: how long one may wait. Invariant: a cycle delays, and never blocks.
+//! A container depends on those whose namespaces or volumes it uses, on its links, and on the
+//! services in Compose's `depends_on` label. A cycle delays the start but never blocks it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

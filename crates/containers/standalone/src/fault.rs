@@ -1,6 +1,4 @@
-//! Faults in docker's words, which its clients compare.
-//!
-//! Owns: their codes. Does not know: HTTP.
+//! Errors with Docker's exact wording, which its clients match on.
 
 use interfaces::runtime::RuntimeError;
 use types::{ErrorCode, Fault, container_id_of};
@@ -28,12 +26,12 @@ pub fn not_running(id: &str) -> Fault {
     conflict(format!("container {} is not running", container_id_of(id)))
 }
 
-/// Puts the failed step before a fault's text.
+/// Prefixes an error's message with the step that failed.
 pub fn during(step: &str) -> impl Fn(Fault) -> Fault {
     move |fault| Fault { message: format!("{step}: {fault}"), field: String::new(), ..fault }
 }
 
-/// Refuses with the text of the first rule that is broken.
+/// Returns the message of the first rule that is broken.
 pub(crate) fn refuse_first(rules: &[(bool, &str)]) -> Result<(), Fault> {
     rules.iter().find(|(is_broken, _)| *is_broken).map_or(Ok(()), |(_, text)| Err(invalid(*text)))
 }
@@ -52,7 +50,7 @@ pub(crate) fn of_runtime(error: RuntimeError) -> Fault {
     }
 }
 
-/// Docker's command makes its exit code of this text.
+/// Docker's CLI derives its exit code from this message.
 pub(crate) fn of_start(error: RuntimeError) -> Fault {
     match error {
         RuntimeError::NotExecutable { message, .. } => invalid(format!(

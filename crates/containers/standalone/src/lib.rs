@@ -1,9 +1,8 @@
-//! Standalone containers: those that users make with `run`, and no service.
+//! Supervises standalone containers: those that `docker run` creates, outside any service.
 //!
-//! Owns: their names, settings and commands, one loop for each, and the events of this node.
-//! Does not know: HTTP, the cluster's state, how a container or a network is made.
-//! Invariant: a command stores a goal and waits. Only the container's loop starts, stops and
-//! removes, as `lifecycle::keep` decides, so the next daemon finishes what this one began.
+//! A command stores a goal and waits. Only the container's own loop starts, stops and removes it,
+//! following the decisions of the `lifecycle` crate. If the daemon crashes, the next one finishes
+//! the job.
 
 mod commands;
 mod container;
@@ -33,7 +32,7 @@ pub use fault::{during, not_running};
 pub use lifecycle::keep::Goal;
 pub use settings::{Link, MountPoint, Settings};
 
-/// The standalone containers of this node. Clones share everything.
+/// Supervises the standalone containers of this node. Clones share their state.
 #[derive(Clone)]
 pub struct Keeper(Arc<Shared>);
 

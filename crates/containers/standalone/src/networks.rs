@@ -1,8 +1,7 @@
-//! The networks of a standalone container.
+//! Connects a standalone container to networks, and disconnects it.
 //!
-//! Owns: `connect` and `disconnect`, and telling the node's network of the stored settings.
-//! Does not know: links, addresses, managers.
-//! Invariant: the settings count. A change that the network refuses is not stored.
+//! The stored settings are the source of truth. A change is stored only after the network has
+//! accepted it.
 
 use docker_api::object::create::EndpointSettings;
 use interfaces::network::ContainerSetup;

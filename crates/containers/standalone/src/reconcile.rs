@@ -1,7 +1,7 @@
-//! The loop of one container: observe, decide, act.
+//! The loop of one container, which observes it, decides the next step and performs it.
 //!
-//! Owns: when it wakes, and stopping and removing. Does not know: restart policies.
-//! Invariant: it never holds the turn while it waits for a program, so `kill` overtakes `stop`.
+//! The loop never holds the container's lock while it waits for the process, so `kill` can overtake
+//! a slow `stop`.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -80,7 +80,8 @@ impl Keeper {
         }
     }
 
-    /// Takes the container's turn, and stores first what has happened to it meanwhile.
+    /// Takes the container's lock, and records anything that has happened to it since the last
+    /// look.
     pub(crate) async fn catch_up<'a>(
         &self,
         container: &'a Standalone,
@@ -212,7 +213,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Goes on with a full disk, for changes that the next daemon can do without.
+    /// Continues if the disk is full. Use it for changes that the next daemon can do without.
     pub(crate) async fn store_anyway(&self, container: &Standalone, settings: Settings) {
         self.try_save(container, &settings).await;
         container.publish(|now| now.settings = Arc::new(settings));

@@ -1,8 +1,7 @@
-//! Checks and defaults of a request for a container.
+//! Validates a request to create a container, and fills in its defaults.
 //!
-//! Owns: every refusal that needs no look at images, networks or other containers.
-//! Does not know: the node, beyond the features of its kernel.
-//! Invariant: a field works or is refused by name. Texts are docker's where it has one.
+//! These are the checks that need no image, network or other container. A field either works or is
+//! rejected with an error that names it, in Docker's words where Docker has the same check.
 
 mod defaults;
 pub(crate) mod endpoints;
@@ -48,7 +47,7 @@ pub fn check(request: &mut CreateRequest, features: &HostFeatures) -> Result<Vec
     Ok(warnings)
 }
 
-/// The grace of a stop. Docker's clients write a negative number for no limit.
+/// Docker's clients send a negative number for no limit.
 #[must_use]
 pub fn grace_of(seconds: i64) -> Millis {
     Millis::from_secs(u64::try_from(seconds).unwrap_or(u64::MAX).min(GRACE_SECONDS_MAX))

@@ -1,8 +1,8 @@
-//! The beginning and the end of one run.
+//! Starts and finishes one run of a container, keeping the network, the runtime, the stored record
+//! and the events in order.
 //!
-//! Owns: the order of network, runtime, stored record and events. Does not know: why it runs.
-//! Invariant: `die` is emitted when `inspect` shows the end, and before any restart; Compose reads
-//! from these two whether a project has ended.
+//! The `die` event is emitted once `inspect` shows the exit, and before any restart. Compose relies
+//! on both to tell whether a project has stopped.
 
 use std::sync::Arc;
 

@@ -1,7 +1,6 @@
 //! The stored settings of a standalone container.
 //!
-//! Owns: their format. Does not know: where the runtime keeps the file.
-//! Invariant: fields are only added, and each has a default.
+//! This is a stored format: fields may only be added, and each needs a default.
 
 use base::Millis;
 use docker_api::object::create::{Config, EndpointSettings, HostConfig};

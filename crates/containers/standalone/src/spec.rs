@@ -1,7 +1,4 @@
-//! From docker's settings to the runtime's configuration.
-//!
-//! Owns: the place of each field. Does not know: networks, other containers.
-//! Invariant: a function of its arguments.
+//! Converts Docker's container settings into the runtime's configuration.
 
 use docker_api::object::create::{self, Config, HostConfig};
 use interfaces::runtime::ContainerConfig;
@@ -60,7 +57,7 @@ pub(crate) fn runtime_config(id: &str, settings: &Settings) -> Result<Standalone
     })
 }
 
-/// The part of a spec that stands in `HostConfig`, without mounts and limits.
+/// The part of the spec that comes from `HostConfig`, without mounts and limits.
 pub(crate) fn of_host(host: &HostConfig) -> Result<ContainerSpec, Fault> {
     let request = |one: &create::DeviceRequest| DeviceRequest {
         driver: one.driver.clone(),

@@ -1,7 +1,6 @@
-//! The result of a build before it is exported.
+//! The result of a build before it is exported, and the final image configuration.
 //!
-//! Owns: its kinds, and the finished configuration of an image. Does not know: exporters.
-//! Invariant: all times in an image are those of its layers, so a cached build has the same id.
+//! All timestamps in an image come from its layers, so a fully cached build has the same image ID.
 
 use std::any::Any;
 use std::collections::BTreeMap;

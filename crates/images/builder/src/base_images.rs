@@ -1,8 +1,8 @@
-//! Images that a build begins with or copies from.
+//! Resolves the images in `FROM` and `COPY --from`.
 //!
-//! Owns: where a name is looked up: another target, the cluster, this node, its registry.
-//! Does not know: stages.
-//! Invariant: layers are pulled only when a step needs them, and are those of the planned id.
+//! A name is looked up among the other build targets, in the cluster, on this node and then in its
+//! registry. Layers are pulled only when a step needs them, and always for the image ID that was
+//! planned.
 
 use buildkit::{Failure, Input, Vertex, digest};
 use dockerfile::{BaseImage, ImageRequest, Platform};

@@ -1,8 +1,7 @@
-//! The build cache: results of steps by their keys, cache mounts, and copies of contexts.
+//! The build cache: step results by cache key, cache mounts, and copies of contexts.
 //!
-//! Owns: `build/` in the data directory, and its upkeep. Does not know: how keys are made.
-//! Invariant: a record is written to disk only after its layers were synced. A crash loses the
-//! records of the last moments, and never leaves a wrong one.
+//! It lives in `build/` in the data directory. A record is written only after its layers have been
+//! synced, so a crash may lose the latest records but never leaves a wrong one.
 
 mod database;
 mod folders;
@@ -96,7 +95,7 @@ pub(crate) struct Stack {
     pub(crate) stamps: Vec<Stamp>,
 }
 
-/// The keys and the time with which a layer was first made.
+/// The cache keys and the time with which a layer was first built.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Stamp {
     pub(crate) recipe: String,
@@ -173,7 +172,7 @@ impl Cache {
         }))
     }
 
-    /// Holds the cache to its limit and saves it, at the start and after builds. Never returns.
+    /// Enforces the size limit and saves the cache, at the start and after builds. Never returns.
     pub async fn keep(self: Arc<Self>) {
         loop {
             Arc::clone(&self).tidy().await;
@@ -182,7 +181,7 @@ impl Cache {
         }
     }
 
-    /// One round of the upkeep.
+    /// Enforces the size limit and saves the cache once.
     pub async fn tidy(self: Arc<Self>) {
         let tidied = blocking(move || {
             self.enforce_limits();
@@ -293,5 +292,5 @@ const PRUNED_KEY: &str = "pruned";
 const DESCRIPTION_CHARS_MAX: usize = 500;
 /// Lets a build export, and the next one begin, before the disk is synced.
 const UPKEEP_DELAY: Duration = Duration::from_secs(2);
-/// The result of a build holds its layers for a while after the upkeep that follows it.
+/// A build's result holds its layers for a while after the maintenance that follows the build.
 const UPKEEP_PERIOD: Duration = Duration::from_secs(300);

@@ -1,8 +1,6 @@
-//! Build contexts and downloads.
+//! Fetches build contexts, Dockerfiles, ignore files and downloads, from the client or a URL.
 //!
-//! Owns: getting the Dockerfile, the ignore file and the files, from the client or from a URL.
-//! Does not know: what is copied from them.
-//! Invariant: files of a context belong to root.
+//! All files of a context are owned by root.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,7 +20,7 @@ use crate::options::is_on;
 use crate::tree::{Tree, set_mode};
 use crate::{Build, Result, blocking};
 
-/// A context that has arrived in one piece.
+/// A context that the client sent as one archive.
 pub struct Upload(pub(crate) Tree);
 
 pub(crate) struct Contexts<'a> {

@@ -1,7 +1,6 @@
-//! COPY, ADD and WORKDIR on real files.
+//! Performs COPY, ADD and WORKDIR, with BuildKit's rules for destinations, owners and modes.
 //!
-//! Owns: BuildKit's rules for destinations, owners and modes. Does not know: layers.
-//! Invariant: links are followed in the destination's own path only, and inside its tree.
+//! Symlinks are followed only in the destination path, and never lead out of its tree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
@@ -196,7 +195,7 @@ impl Writer<'_> {
         self.describe(from, meta, to)
     }
 
-    /// The owner first: its change takes set-user-id and capabilities away.
+    /// Sets the owner first, because changing it clears the setuid bit and capabilities.
     fn describe(&self, from: &Path, meta: &Metadata, to: &Path) -> io::Result<()> {
         let (uid, gid) = self.owner.unwrap_or((meta.uid(), meta.gid()));
         let fd = safefs::open(to)?;

@@ -1,7 +1,6 @@
-//! Builds that another node performs.
+//! Hands a build to a builder node, and fetches the image back.
 //!
-//! Owns: which builds may go, and getting their image back. Does not know: which node is chosen.
-//! Invariant: the image is on this node when the build ends, as if it had been built here.
+//! When the build ends, the image is on this node as if it had been built here.
 
 use std::time::Duration;
 

@@ -1,8 +1,6 @@
-//! Exporters: where the result of a build goes.
+//! Exports the result of a build as a local image, or as a directory or archive on the client.
 //!
-//! Owns: an image of this node, a directory or an archive at the client.
-//! Does not know: how the result was made.
-//! Invariant: a named image is on disk, and known to the cluster, before the client hears of it.
+//! A named image is on disk and known to the cluster before the client sees the result.
 
 use std::collections::BTreeMap;
 

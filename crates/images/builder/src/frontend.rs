@@ -1,8 +1,7 @@
-//! One build from its options to its result.
+//! Runs one build: reads the Dockerfile, resolves base images, plans, checks entitlements and
+//! performs the steps.
 //!
-//! Owns: the order: Dockerfile, base images, plan, checks, entitlements, steps.
-//! Does not know: how a step is performed.
-//! Invariant: warnings reach the client also when the build fails.
+//! Warnings reach the client even if the build fails.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Fetches git repositories for build contexts and for `ADD`.
 //!
-//! Invariant: git sees neither root's configuration and keys nor files of this node. A login is in
-//! no URL that git gets, so it reaches no command line, file or message.
+//! git sees neither root's configuration and keys nor any other file of this node. Credentials are
+//! never put in a URL, so they cannot leak into a command line, file or message.
 
 mod command;
 mod login;

@@ -1,8 +1,7 @@
-//! Cache keys inside an image, so that another node need not build its layers again.
+//! Embeds cache keys in an image's configuration and reads them back, for `--cache-from` and for
+//! the cluster's shared cache.
 //!
-//! Owns: that field of the configuration, `--cache-from`, and the cache of the cluster.
-//! Does not know: how images travel.
-//! Invariant: keys are believed only of an image that the user names, or that this cluster built.
+//! Keys are trusted only in an image that the user names or that this cluster built.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,7 +31,8 @@ impl Build<'_> {
         }
     }
 
-    /// Adds the layers of earlier images to the cache, where they have one of the `wanted` recipes.
+    /// Adds the layers of earlier images to the cache, if they have one of the `wanted` definition
+    /// keys.
     pub(crate) async fn import_caches(self, wanted: &BTreeSet<&String>) -> Imported {
         let mut imported = Imported::new();
         let mut named = BTreeSet::from_iter(list(self.job, "cache-from"));

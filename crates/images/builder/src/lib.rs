@@ -1,8 +1,7 @@
-//! The builder: performs the plans of `core/dockerfile` on this node.
+//! Builds images on this node, by performing the plans of the `dockerfile` crate.
 //!
-//! Owns: the build cache, contexts, COPY, RUN with its mounts, and the exporters.
-//! Does not know: HTTP, and the calls of BuildKit's protocol.
-//! Invariant: secrets, cache mounts and ssh agents reach no layer, cache key or log.
+//! The `buildkit` crate speaks the protocol, and calls this crate through its `Backend` trait.
+//! Secrets, cache mounts and SSH agents never reach a layer, a cache key or a log.
 
 mod artifact;
 mod base_images;

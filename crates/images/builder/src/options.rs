@@ -1,8 +1,5 @@
-//! The options of a job.
-//!
-//! Owns: reading BuildKit's attributes, and refusing what Shoal does not do.
-//! Does not know: the Dockerfile.
-//! Invariant: a job is refused before any of its files travel.
+//! Parses BuildKit's frontend attributes, and rejects unsupported ones before any file is
+//! transferred.
 
 use std::collections::BTreeMap;
 

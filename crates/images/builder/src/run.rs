@@ -1,7 +1,7 @@
-//! RUN steps.
+//! Performs a RUN step in a container.
 //!
-//! Owns: the step's container, its output and its failure. Does not know: the cache of layers.
-//! Invariant: a step takes its cache mounts before a slot, so no slot waits for a lock.
+//! A step locks its cache mounts before it takes a slot, so that no slot is held while waiting for
+//! a lock.
 
 mod agent;
 mod mask;

@@ -1,8 +1,8 @@
-//! The files that a COPY or a mount selects, and their digest.
+//! Selects the files of a COPY or a bind mount, and computes their digest.
 //!
-//! Owns: wildcards, `--parents` and `--exclude` on real files. Does not know: the destination.
-//! Invariant: the digest covers name, type, mode, owner, link, attributes and content of exactly
-//! the selected files, and no time.
+//! Wildcards, `--parents` and `--exclude` apply here. The digest covers the name, type, mode,
+//! owner, link target, extended attributes and content of exactly the selected files, but no
+//! timestamps.
 
 use std::ffi::OsString;
 use std::fs::{self, File, Metadata};

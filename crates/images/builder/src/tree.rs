@@ -1,7 +1,6 @@
-//! A directory that steps read: a context, a download, or mounted layers.
+//! A read-only directory that steps use: a context, a download, or mounted layers.
 //!
-//! Owns: paths inside it. Does not know: where it came from.
-//! Invariant: nobody else changes it, so a path whose links were resolved inside it stays inside.
+//! Nothing else modifies it, so a path whose symlinks were resolved inside the tree stays inside.
 
 use std::any::Any;
 use std::collections::BTreeMap;

@@ -1,8 +1,7 @@
-//! The back channel, BuildKit's "session": the daemon calls the client.
+//! BuildKit's session, over which the daemon calls the client for files, credentials, secrets, SSH
+//! agents and policy decisions, and sends it outputs.
 //!
-//! Owns: asking for files, logins, secrets, ssh agents and policy decisions, and sending outputs.
-//! Does not know: what they are for.
-//! Invariant: a service that the client lacks counts as one that has nothing.
+//! A service that the client does not offer is treated as one that has nothing.
 
 use std::io;
 use std::path::Path;
@@ -190,5 +189,5 @@ impl From<dockerfile::Platform> for proto::Platform {
 
 const ALLOW: i32 = 0;
 const DENY: i32 = 1;
-/// A credential helper may ask a person.
+/// Long, because a credential helper may prompt the user.
 const ANSWER_LIMIT: Duration = Duration::from_secs(300);

@@ -1,7 +1,6 @@
-//! The builder behind the server.
+//! The interface between the BuildKit server and the builder.
 //!
-//! Owns: what the server asks of it. Does not know: an implementation.
-//! Invariant: dropping one of these futures cancels its work.
+//! Dropping one of its futures cancels the work.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -14,7 +13,7 @@ use crate::grpc::Connection;
 use crate::proto::{Exporter, PruneRequest, UsageRecord};
 use crate::{BackChannel, Failure, Progress, Vertex};
 
-/// One build as the client has asked for it.
+/// One build, as the client requested it.
 #[derive(Clone, Default)]
 pub struct Job {
     pub id: String,

@@ -1,8 +1,7 @@
-//! A client of the builder, for `shoal build` and for a node that passes a build on.
+//! A BuildKit client, for `shoal build` and for a node that delegates a build.
 //!
-//! Owns: the three calls of one build: its back channel, its progress, and the build itself.
-//! Does not know: flags, and how progress is shown.
-//! Invariant: the daemon gets only the directories, secrets and agents that the options name.
+//! A build is three calls: the session, the progress stream and the solve. The daemon can reach
+//! only the directories, secrets and agents in the options.
 
 mod services;
 

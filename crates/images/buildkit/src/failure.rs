@@ -1,7 +1,6 @@
-//! The failure of a build, and its form on the wire.
+//! A build error, with the details that let clients show the failing Dockerfile lines.
 //!
-//! Owns: the details by which clients show the lines of a Dockerfile. Does not know: causes.
-//! Invariant: its gRPC code is Unknown; clients print any other before the message.
+//! Its gRPC code is always `Unknown`, because clients print any other code before the message.
 
 use std::fmt;
 use std::sync::Arc;
@@ -34,7 +33,7 @@ impl Failure {
         Self { place: lines.map(|lines| (Arc::clone(source), lines)), ..self }
     }
 
-    /// Says what was being done.
+    /// Adds what was being done.
     #[must_use]
     pub fn during(self, step: &str) -> Self {
         Self { message: format!("{step}: {}", self.message), ..self }

@@ -1,8 +1,7 @@
-//! The transfer of a directory, BuildKit's `DiffCopy`.
+//! Transfers a directory with BuildKit's `DiffCopy` protocol.
 //!
-//! Owns: the form of an entry. The sender lists all entries, parents first; the receiver requests
-//! the files that it lacks by their numbers; then both say that they have finished.
-//! Does not know: which side is the daemon.
+//! The sender lists all entries, parents first. The receiver requests the files that it lacks by
+//! their numbers, and then both sides report that they have finished.
 
 mod receive;
 mod send;

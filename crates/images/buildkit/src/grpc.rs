@@ -1,7 +1,7 @@
-//! gRPC over a connection that is there already, in either direction.
+//! gRPC over an existing connection, in either direction.
 //!
-//! Owns: HTTP/2 settings, calls by path, metadata, and byte streams inside a call.
-//! Does not know: the methods. They are not generated, because one carries two kinds of messages.
+//! The methods are called by path instead of through generated code, because one of them carries
+//! two kinds of message.
 
 use std::convert::Infallible;
 use std::io;

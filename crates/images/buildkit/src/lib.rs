@@ -1,8 +1,7 @@
-//! BuildKit's protocol, which `docker build`, buildx and Compose speak: the server and a client.
+//! A server and a client for BuildKit's protocol, which `docker build`, buildx and Compose speak.
 //!
-//! Owns: the gRPC services, the back channel to the client, the transfer of files, progress.
-//! Does not know: how anything is built; a [`Backend`] does that.
-//! Invariant: a build belongs to its client's calls, and ends when they are dropped.
+//! A [`Backend`] does the building. A build belongs to its client's calls, and is cancelled when
+//! they are dropped.
 
 mod back_channel;
 mod backend;

@@ -1,6 +1,4 @@
-//! Paths of the gRPC methods, and names of their metadata.
-//!
-//! Owns: BuildKit's spelling of them. Does not know: their messages.
+//! The paths of BuildKit's gRPC methods, and the names of their metadata.
 
 pub(crate) const SOLVE: &str = "/moby.buildkit.v1.Control/Solve";
 pub(crate) const STATUS: &str = "/moby.buildkit.v1.Control/Status";

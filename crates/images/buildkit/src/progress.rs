@@ -1,7 +1,7 @@
-//! The progress of one build.
+//! Queues the progress of one build for its client.
 //!
-//! Owns: the queue between the steps and the client. Does not know: how it is shown.
-//! Invariant: a step never waits for a reader. Output that does not fit is left out, and said so.
+//! A step never waits for a slow reader. Output that does not fit is dropped, with a note that says
+//! so.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

@@ -1,8 +1,7 @@
-//! The server: BuildKit's `Control` service, and the meeting of the calls of one build.
+//! BuildKit's `Control` service, which matches up the calls that belong to one build.
 //!
-//! Owns: open builds and back channels, by their ids. Does not know: HTTP/1 and its upgrades.
-//! Invariant: the calls of a build come in any order. The first makes its record, and the others
-//! wait a bounded time for what is missing.
+//! The calls can arrive in any order. The first creates the build's record, and the others wait for
+//! a limited time for what is missing.
 
 mod bridge;
 
@@ -88,7 +87,7 @@ impl Server {
         connection.await;
     }
 
-    /// Waits for the back channel with this id; there is none for an empty id.
+    /// Waits for the session with this ID. An empty ID has none.
     pub async fn back_channel(&self, id: &str) -> Result<Option<BackChannel>, Failure> {
         if id.is_empty() {
             return Ok(None);

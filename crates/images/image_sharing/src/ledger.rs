@@ -1,7 +1,6 @@
-//! This node's memory of where its images came from.
+//! Records where this node's images came from, in `shared-images.json`.
 //!
-//! Owns: the file `shared-images.json`, which outlives memberships. Does not know: the managers.
-//! Invariant: a change is on disk before anybody acts on it.
+//! The file outlives cluster memberships. A change is on disk before anything acts on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

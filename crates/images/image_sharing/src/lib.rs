@@ -1,8 +1,8 @@
-//! Images that reach every node: the meaning of a name on this one.
+//! Shares built and loaded images between the nodes of a cluster, without a registry.
 //!
-//! Owns: the order of this node's store, the registry and other nodes.
-//! Does not know: which node sends. Invariant: a name that a manager has built never comes from a
-//! registry, and a worker's image is used only where no registry has the name.
+//! This module decides where an image reference resolves: the local store, a registry or another
+//! node. A name that a manager has built never comes from a registry, and a worker's image is used
+//! only if no registry has that name.
 
 mod ledger;
 mod names;
@@ -30,7 +30,7 @@ use wire::v1::image_report::Report;
 
 use ledger::LedgerFile;
 
-/// A registry that is silent for so long counts as away, if another node has the image.
+/// If another node has the image, a registry that takes this long counts as unreachable.
 pub const REGISTRY_MAX: Duration = Duration::from_secs(5);
 
 /// The call to the leader that image sharing needs.
@@ -115,7 +115,7 @@ impl ImageSharing {
         info.is_none_or(|info| info.member || info.locked || !info.error.is_empty())
     }
 
-    /// One fetch of an image at a time.
+    /// Allows one fetch of an image at a time.
     async fn turn(&self, image: &str) -> OwnedMutexGuard<()> {
         let mut fetches = self.fetches.lock().await;
         fetches.retain(|_, turn| turn.strong_count() > 0);
@@ -137,7 +137,7 @@ impl ImageSharing {
         (sent_bytes.load(Ordering::Relaxed), received_bytes.load(Ordering::Relaxed))
     }
 
-    /// The cluster's record for a reference, unless this node has a newer word on the name.
+    /// Returns the cluster's record for a reference, unless this node has changed the name since.
     pub fn shared_image(&self, reference: &str) -> Option<SharedImage> {
         let name = ImageName::parse(reference).ok()?;
         let record = self.table.borrow().as_ref()?.meant_by(&name)?.clone();

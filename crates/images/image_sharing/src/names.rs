@@ -1,7 +1,6 @@
-//! Names that users give and take on this node, on their way to the leader.
+//! Reports the image names that users add and remove on this node to the leader.
 //!
-//! Owns: their reports, also those that had to wait for a cluster or a leader.
-//! Does not know: copies. Invariant: a report leaves the ledger only after the leader has it.
+//! A report stays in the ledger until the leader has it, so it survives restarts and elections.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -18,7 +17,7 @@ use wire::v1::image_report::Report;
 use crate::ledger::{Claim, OwnName};
 use crate::{ImageSharing, no_leader};
 
-/// A user waits so long for the leader; then the report is made later.
+/// How long a user waits for the leader. After that the report is sent in the background.
 pub(crate) const REPORT_MAX: Duration = Duration::from_secs(10);
 /// For a stored record to come back to this node.
 const ECHO_MAX: Duration = Duration::from_secs(2);
@@ -234,7 +233,7 @@ impl ImageSharing {
         Ok(None)
     }
 
-    /// Another node may have changed the name again, so that the wait is in vain.
+    /// The wait is limited, because another node may have changed the name again.
     async fn until_told(&self, is_told: impl Fn(&SharedImages) -> bool) {
         let mut table = self.table.subscribe();
         let _ =

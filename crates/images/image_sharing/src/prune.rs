@@ -1,7 +1,7 @@
-//! Prunes this node's images without taking any of them from the cluster.
+//! Prunes this node's images without removing any of them from the cluster.
 //!
-//! Spare copies stay. Any other image that the cluster has a record of is deleted only after
-//! another keeper has just verified its copy and the leader has agreed. Its names stay in force.
+//! Replicas stay. Any other image that the cluster has a record of is deleted only after another
+//! node has just verified its replica and the leader has agreed. Its names stay in force.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -79,8 +79,8 @@ impl ImageSharing {
             .hint("remove the name on a manager, or use --force"))
     }
 
-    /// `true` if another keeper reads its copy now and finds it intact. `silent` collects the nodes
-    /// that don't answer, so that each of them costs one timeout.
+    /// Asks the other replicas to verify their copy. `silent` collects the nodes that don't
+    /// respond, so that each costs only one timeout.
     async fn is_kept_elsewhere(&self, id: &str, silent: &mut BTreeSet<NodeId>) -> bool {
         let own = self.cluster.info_now().and_then(|facts| facts.node);
         let keepers: BTreeSet<NodeId> = {

@@ -1,7 +1,6 @@
-//! Copies of other nodes' images: fetched for their keepers, removed with their records.
+//! Keeps this node's image replicas in line with the cluster's records.
 //!
-//! Owns: the loop that compares the table with this node's store. Does not know: streams.
-//! Invariant: only what came from another node is removed, and never from under a container.
+//! Only images that came from another node are removed, and never while a container uses them.
 
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use crate::ImageSharing;
 use crate::is_of_registry;
 use crate::ledger::Claim;
 
-/// A copy that a container held, or that could not be fetched, is looked at again this often.
+/// How often to retry a replica that could not be fetched or removed.
 const LOOK_PERIOD: Duration = Duration::from_secs(3);
 
 impl ImageSharing {
@@ -33,7 +32,7 @@ impl ImageSharing {
         }
     }
 
-    /// Records that this node keeps a copy for, apart from its own names.
+    /// Returns the records that this node holds a replica for, other than its own names.
     pub fn spare_images(&self) -> Vec<SharedImage> {
         let Some(node) = self.cluster.info_now().and_then(|facts| facts.node) else {
             return Vec::new();

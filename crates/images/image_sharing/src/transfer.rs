@@ -1,8 +1,8 @@
-//! One image from one node to another.
+//! Transfers one image from one node to another.
 //!
-//! Owns: both ends of the exchange: the sender's offer, then for each missing layer its number one
-//! way and its pieces the other, closed by an empty piece. Does not know: names of the cluster.
-//! Invariant: the receiver takes only the image that it asked for, under no further name.
+//! The sender makes an offer. For each missing layer, the receiver sends its number and the sender
+//! responds with its chunks, followed by an empty one. The receiver accepts only the image that it
+//! requested, and no additional names.
 
 use std::io;
 use std::sync::Arc;
@@ -30,9 +30,9 @@ use crate::ImageSharing;
 const WAIT_MAX: Duration = Duration::from_secs(30 * 60);
 /// For a sender to read the image's layers once. After that the receiver tries another node.
 const OFFER_MAX: Duration = Duration::from_secs(5 * 60);
-/// A sender that is silent for so long is given up.
+/// The receiver gives up on a sender that is silent for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// An empty frame says this often that the offer is still being made.
+/// How often an empty frame signals that the offer is still being prepared.
 const SIGN_PERIOD: Duration = Duration::from_secs(5);
 /// Failures of senders and of the leader; with the pause, more than an election takes.
 const FAILURES_MAX: u32 = 10;

@@ -1,7 +1,5 @@
-//! From a task's template to its container.
-//!
-//! Owns: names, labels, environment and limits of a task's container, as docker's users expect.
-//! Does not know: how a container is made. Invariant: a function of its arguments.
+//! Builds a task's container configuration: its name, labels, environment and limits, as Docker
+//! users expect them.
 
 use std::sync::Arc;
 
@@ -110,7 +108,7 @@ impl TaskNetworking {
         self.ports = (!attached.is_empty()).then(|| Arc::new(attached.to_vec()));
     }
 
-    /// It joins networks that the managers have to tell of first.
+    /// Returns `true` if the task joins networks that the managers have to describe first.
     pub(crate) fn needs_network_map(&self) -> bool {
         let cluster = |attachment: &Attachment| !attachment.network.is_predefined();
         let mut all = self.container.attachments.iter().chain(&self.container.connected);
@@ -126,7 +124,7 @@ pub(crate) fn connected(assigned: Option<&v1::AssignedNetwork>) -> Option<Vec<At
     Some(given.connected.into_iter().map(|one| one.attachment).collect())
 }
 
-/// By which it is known on networks of the node's own: as docker's, the container's name first.
+/// Returns the task's DNS names on local networks, with the container name first as in Docker.
 fn names(task: &TaskIdentity) -> Vec<String> {
     let (id, name) = (task.id.to_string(), task.name());
     let short = id[..HOSTNAME_CHARS].to_owned();

@@ -1,8 +1,6 @@
-//! Secrets and configs that the managers have sent to this node.
+//! Holds the secrets and configs that the managers have sent, and renders a task's files from them.
 //!
-//! Owns: their content, in memory, and the files that a task gets of them.
-//! Does not know: how a file comes to a container.
-//! Invariant: nothing of it is written to disk or log. What no task needs any more is forgotten.
+//! Their content is never written to disk or logged, and is dropped once no task needs it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,10 +21,10 @@ pub(crate) struct HeldDataFile {
     is_template: bool,
 }
 
-/// All that this node has. A clone shares the content.
+/// All secrets and configs on this node. Clones share the content.
 pub(crate) type DataFiles = Arc<BTreeMap<DataId, HeldDataFile>>;
 
-/// Takes in what a manager says; `full`: the rest is gone.
+/// Applies a manager's update. A full one replaces everything.
 pub(crate) fn take(known: &watch::Sender<DataFiles>, message: v1::DataFiles) {
     let mut data_files = (**known.borrow()).clone();
     if message.full {

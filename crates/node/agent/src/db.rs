@@ -1,7 +1,6 @@
-//! The node's own record of its tasks.
+//! The node's task database.
 //!
-//! Owns: one small database file. Does not know: what is done with the records.
-//! Invariant: a transaction is on disk before the call returns.
+//! A transaction is on disk before the call returns, unless the disk is full.
 
 pub(crate) mod networks;
 
@@ -229,7 +228,7 @@ fn opened<'a>(db: &'a mut Option<Database>, path: &Path) -> Result<&'a Database,
     Ok(db.insert(open))
 }
 
-/// A full disk must not keep a node from starting: what is there is not written.
+/// A full disk must not keep a node from starting, so existing tables are not written.
 fn make_tables(db: &Database) -> Result<(), redb::Error> {
     let read = db.begin_read()?;
     if read.open_table(TASKS).is_ok() && read.open_table(NODE).is_ok() {

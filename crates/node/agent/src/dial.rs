@@ -1,7 +1,6 @@
-//! Sessions and uploads over gRPC.
+//! Opens sessions and log uploads to a manager over gRPC.
 //!
-//! Owns: turning an address into a session's queues. Does not know: what is said.
-//! Invariant: when either direction of the stream ends, both queues close.
+//! When either direction of a session ends, both of its queues close.
 
 use std::sync::Arc;
 

@@ -1,7 +1,6 @@
-//! Images of the cluster, as far as a node is told of them.
+//! This node's copy of the cluster's image records.
 //!
-//! Owns: the node's copy of their table. Does not know: how an image is fetched.
-//! Invariant: the table is at least as new as the node's assignments.
+//! The managers send it before the assignments, so it is never older than they are.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

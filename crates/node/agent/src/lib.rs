@@ -1,9 +1,8 @@
-//! What a worker does: a session with the managers, and one loop per task.
+//! The agent, which runs on every node: it keeps a session with the managers, and one loop per
+//! task.
 //!
-//! Owns: the node's own record of its tasks, the session, the task loops, reports, log uploads.
-//! Does not know: the cluster's state, Raft, or how a container is made.
-//! Invariant: what the managers said is on disk before it is acted on, so that a daemon that was
-//! killed goes on where it stopped, also while no manager answers.
+//! Assignments are stored before they are acted on. A daemon that was killed continues where it
+//! stopped, even while no manager is reachable.
 
 mod container;
 mod data_files;

@@ -1,7 +1,6 @@
-//! Whether the program of a task listens where its service publishes ports.
+//! Delays a task's readiness until its process listens on the service's published ports.
 //!
-//! Owns: how long a task is held back for that. Does not know: how it is found out.
-//! Invariant: a task that never listens runs nevertheless, and says so.
+//! A task that never listens runs anyway, and its status says so.
 
 use base::Millis;
 use interfaces::Clock;

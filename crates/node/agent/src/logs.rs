@@ -1,7 +1,6 @@
-//! Sending a task's log lines to a manager that asked for them.
+//! Reads tasks' logs and uploads them in batches to a manager that has subscribed.
 //!
-//! Owns: reading through the runtime and batching for the upload.
-//! Does not know: who reads. Invariant: an upload that the manager no longer wants ends.
+//! An upload ends when the manager no longer wants it.
 
 use std::collections::BTreeMap;
 use std::future::Future;

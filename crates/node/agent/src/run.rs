@@ -1,9 +1,7 @@
-//! The agent's loop: one session, many tasks.
+//! The agent's main loop, which owns the session and the table of this node's tasks.
 //!
-//! Owns: which tasks this node has, what is wanted of them, what has been reported.
-//! Does not know: how a step is performed; each task has a loop of its own.
-//! Invariant: an assignment older than the last one is refused; statuses are reported until a
-//! session has taken them, and all of them again in each new session.
+//! An assignment that is older than the last one is rejected. A status is reported until a session
+//! has accepted it, and every status is reported again in each new session.
 
 mod assign;
 mod beat;
@@ -417,7 +415,7 @@ where
         Ok(())
     }
 
-    /// Whoever calls gives up by himself when nobody has the time.
+    /// If the queue is full the call is dropped, and the manager's request times out.
     fn pass_on(&mut self, call: v1::Call) {
         if let Connection::Up(session) = &self.connection {
             let call =
@@ -483,7 +481,7 @@ async fn take_updates(updates: &mut mpsc::Receiver<Update>) -> Vec<Update> {
     taken
 }
 
-/// The next thing that the connection brings; never, while it waits.
+/// Returns the connection's next event. Never resolves while the agent is backing off.
 async fn next_of(connection: &mut Connection) -> Cause {
     match connection {
         Connection::Waiting { .. } => std::future::pending().await,

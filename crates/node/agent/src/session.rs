@@ -1,8 +1,4 @@
-//! The session with the managers: who is asked, when it is given up.
-//!
-//! Owns: the list of managers, the order in which they are tried, back-off and silence.
-//! Does not know: what is said in a session.
-//! Invariant: at most one session at a time; a silent one ends within three heartbeats.
+//! Chooses which manager to connect to, and how long to back off.
 
 use base::{IdSource, Millis};
 

@@ -1,8 +1,7 @@
-//! One task on this node: asks the core for the next step, and performs it.
+//! The loop of one task: asks the `lifecycle` crate for the next step, and performs it.
 //!
-//! Owns: performing the steps of one task, and retrying what must not fail for good.
-//! Does not know: the session, the database; it reports to the agent's loop.
-//! Invariant: a step that takes long is given up when the task is no longer wanted to run.
+//! A slow step is cancelled when the task is no longer wanted. Stopping and removing are retried
+//! until they succeed.
 
 mod volumes;
 
@@ -158,7 +157,7 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
         }
     }
 
-    /// Which ports an earlier daemon chose, when it did not come to say so.
+    /// Finds the ports that an earlier daemon chose but did not get to report.
     async fn recall_ports(&mut self) {
         let is_made = matches!(self.observed, Observation::Created | Observation::Running { .. });
         let publishes = !self.network.container.host_ports.is_empty();
@@ -403,7 +402,7 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
         }
     }
 
-    /// The container may run on, counted from what a manager has certainly heard.
+    /// Extends the lease, counted from the last heartbeat that a manager has acknowledged.
     async fn prolong(&self, isolated: Millis) {
         let Some(at) = *self.answered.borrow() else { return };
         self.node.runtime.prolong(&self.id(), Millis(at.0 + isolated.0)).await;
@@ -481,7 +480,7 @@ impl<R: Runtime, N: Network, C: Clock> TaskLoop<R, N, C> {
         }
     }
 
-    /// Waits for another wish or for the container's end; `false` when the agent is gone.
+    /// Waits for a new desired state or the container's exit. Returns `false` if the agent is gone.
     async fn wait(&mut self) -> bool {
         let id = self.id();
         let running = matches!(self.observed, Observation::Running { .. });

@@ -1,7 +1,7 @@
-//! The say that volumes have in a task: when it may be created, and how long it may run.
+//! Decides from a task's volumes when it may start, and how long it may keep running.
 //!
-//! Owns: the lease of a task, from the answers of managers and holders. Does not know: rounds.
-//! Invariant: an answer counts from when its question was sent, and only for its generation.
+//! The lease comes from the responses of the managers and the standby. A response counts from when
+//! its request was sent, and only for its own generation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -107,7 +107,7 @@ impl TaskVolumes {
             .fold(Lease::Free, Lease::stricter)
     }
 
-    /// In words: why the task may not be created or started now.
+    /// Explains why the task may not be created or started now.
     pub(crate) fn obstacle(&self, now: Millis) -> Option<String> {
         let is_leased = match self.lease() {
             Lease::Over | Lease::Unanswered => false,

@@ -16,7 +16,7 @@ use types::{Labels, container_id_of};
 
 pub type Attributes<'a> = &'a [(&'a str, &'a str)];
 
-/// The event bus of a node. Clones share it.
+/// The event log of a node. Clones share it.
 #[derive(Clone)]
 pub struct Events {
     history: Arc<Mutex<VecDeque<Arc<Event>>>>,

@@ -1,7 +1,6 @@
-//! The addresses of a node: where it listens, and where others reach it.
+//! Parses the listen, advertise and data path addresses, and picks one if none is given.
 //!
-//! Owns: reading `ip|interface[:port]`, and choosing an address when none is named.
-//! Invariant: an address is never guessed among several.
+//! If the host has several candidates, it is an error to give none.
 
 use std::net::{IpAddr, SocketAddr};
 

@@ -1,8 +1,6 @@
-//! The way back from a lost majority: this manager goes on alone with the cluster.
+//! `swarm init --force-new-cluster`: makes this manager the only one after the quorum is lost.
 //!
-//! Owns: whether that is right here, and the order of its steps.
-//! Does not know: what becomes of the managers' store.
-//! Invariant: containers go on, and a cluster that has a leader is not torn in two.
+//! Containers keep running. A cluster that still has a leader is never split in two.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,7 +77,7 @@ impl Membership {
     }
 }
 
-/// A cluster of several managers that has a leader needs no way back: two would come of it.
+/// Forcing a new cluster while there is a leader would create two clusters.
 async fn check_lost(cluster: &ClusterApi, members: usize) -> Result<(), Fault> {
     let is_led = tokio::time::timeout(LEADER_MAX, cluster.leader().answers()).await;
     match is_led.unwrap_or(false) && members != 1 {

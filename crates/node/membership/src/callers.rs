@@ -1,6 +1,7 @@
-//! Every RPC of `proto/` against every kind of caller, over the managers' port as it is served.
+//! Tests every RPC in `proto/` against every kind of caller, on a real manager port.
 //!
-//! Owns: the table of who may call what. An RPC without a row, or a row without an RPC, fails.
+//! The table here says who may call what. An RPC without a row fails the test, and so does a row
+//! without an RPC.
 
 mod worker_messages;
 

@@ -1,9 +1,7 @@
-//! Managers that ask something of this node.
+//! Serves the requests that managers and peers send to this node.
 //!
-//! Owns: the connection that this node opens for a question about its containers, and the way of
-//! forwarded requests to whoever answers them.
-//! Does not know: what is asked. Invariant: only a manager of this node's cluster is reached, and
-//! never more than a fixed number at a time.
+//! Nodes only dial out, so for each request this node opens a connection to the manager. It
+//! connects only to managers of its own cluster, and limits the concurrent calls.
 
 use std::sync::{Arc, OnceLock};
 
@@ -24,13 +22,13 @@ pub type Connection = interfaces::peers::PeerStream;
 /// Answers what is asked on a connection, until it ends.
 pub type CallAnswerer = Box<dyn Fn(Connection) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// Answerers of what managers ask, once they are there.
+/// The request handlers, once the API has registered them.
 #[derive(Clone, Default)]
 pub(crate) struct Answerers(Arc<OnceLock<(CallAnswerer, ForwardAnswerer)>>);
 
 impl Membership {
-    /// Says who answers managers: what they ask about this node's containers, and the requests of
-    /// clients that they forward to this node, because its manager leads.
+    /// Registers the handlers for managers' requests about this node's containers, and for client
+    /// requests that are forwarded here while this node leads.
     pub fn answer_managers(&self, calls: CallAnswerer, forwarded: ForwardAnswerer) {
         let _ = self.answerers.0.set((calls, forwarded));
     }

@@ -1,7 +1,4 @@
-//! What is refused before a membership changes.
-//!
-//! Owns: docker's words for it. Does not know: how a membership is changed.
-//! Invariant: nothing here changes anything.
+//! The checks before a membership change, with Docker's error messages. They change nothing.
 
 use std::net::Ipv6Addr;
 

@@ -1,8 +1,6 @@
-//! What this node is to its network, and what the network finds of the node.
+//! Keeps the data path's address and the node's description in line with the membership.
 //!
-//! Owns: the address of the data path, its place in the node's description, the loops that keep
-//! the network. Does not know: the membership beyond its addresses.
-//! Invariant: a node describes its data path before it asks for tasks.
+//! A node describes its data path before it asks for tasks.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -29,7 +27,8 @@ impl Membership {
         });
     }
 
-    /// Before the agent begins: where VXLAN packets come from, and what there is to say of it.
+    /// Sets the source address of VXLAN packets and describes the data path, before the agent
+    /// starts.
     pub(super) async fn begin_data_path(&self, settings: &Settings) {
         let address = settings.data_path.now(&interfaces(), None);
         if let Err(error) = self.network().set_address(Some(address)).await {
@@ -62,8 +61,8 @@ impl Membership {
         }
     }
 
-    /// Keeps containers from the managers' ports, on this node and all others. An address with a
-    /// name in it says its port only where another has the same.
+    /// Keeps containers from reaching the managers' ports on any node. Managers known only by a
+    /// host name are covered if another one has the same port.
     pub(super) async fn guard(&self, settings: &Settings, managers: &[String]) -> bool {
         let mut all: BTreeSet<SocketAddr> =
             managers.iter().filter_map(|text| text.parse().ok()).collect();

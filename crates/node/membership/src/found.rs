@@ -1,7 +1,6 @@
-//! A cluster before it exists: its root of trust, its tokens, its first node.
+//! `swarm init`: generates a new cluster's CA, tokens and first node, and starts its manager.
 //!
-//! Owns: what `init` draws and checks before anything is on disk.
-//! Does not know: the store. Invariant: a plan that was made can be carried out.
+//! Everything that can be checked is checked before anything is written to disk.
 
 use anyhow::Result;
 use base::{IdSource, Timestamp};

@@ -1,8 +1,7 @@
-//! Asking managers for what only their leader gives: certificates, a place among the managers.
+//! The RPCs that only the leader serves, and finding the leader.
 //!
-//! Owns: finding the leader by asking, and the calls of joining and renewing.
-//! Does not know: what is done with the answers.
-//! Invariant: every call is bounded, and a refusal is told from a manager that is away.
+//! Every call has a deadline. A rejection is returned at once, while an unreachable manager makes
+//! the call try the next one.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -238,7 +237,7 @@ pub(crate) async fn connect_task(
     .await
 }
 
-/// The way back.
+/// Has a task of this node disconnected from a cluster network.
 pub(crate) async fn disconnect_task(
     tls: &Arc<NodeTls>,
     managers: &[String],

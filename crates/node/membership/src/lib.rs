@@ -113,8 +113,7 @@ struct Active {
 }
 
 impl Active {
-    /// Whoever brought this node into a cluster may go on with the next step: a manager answers and
-    /// votes, and the managers know that the node is there.
+    /// Waits until the managers know this node and, if it is a manager, until it can vote.
     async fn until_it_counts(&self) -> Result<(), Fault> {
         let Some(member) = &self.member else { return Ok(()) };
         if let Some(part) = &member.manager
@@ -165,7 +164,7 @@ impl Membership {
         self.parts.networks.network()
     }
 
-    /// Continues what the disk says this node is.
+    /// Starts the membership that is stored on disk, if there is one.
     pub async fn resume(self: &Arc<Self>) {
         let mut active = self.change().await;
         active.begins();
@@ -545,7 +544,7 @@ async fn stop_member(member: Member) {
     }
 }
 
-/// Docker's words.
+/// Docker's message.
 fn too_late() -> Fault {
     let message = "Timeout was reached before node joined. The attempt to join the swarm will \
                    continue in the background. Use the \"shoal info\" command to see the current \

@@ -1,7 +1,6 @@
-//! A manager whose keys are locked, and how it is unlocked.
+//! `swarm unlock`, and the errors of a manager whose keys are locked.
 //!
-//! Owns: Swarm's words for it. Does not know: the form of locked files.
-//! Invariant: until it is unlocked nothing of the membership runs; containers go on.
+//! Until it is unlocked, the node runs no manager and no agent. Its containers keep running.
 
 use std::sync::Arc;
 

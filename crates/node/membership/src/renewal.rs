@@ -1,7 +1,7 @@
-//! The node's certificate: renewed in time, for another role, and for another authority.
+//! Renews the node's certificate before it expires, when its role changes, and during a CA
+//! rotation.
 //!
-//! Owns: when it is renewed, and what the node says of whom it trusts.
-//! Does not know: who signs. Invariant: a renewal that changes nothing is not repeated at once.
+//! A renewal that changes nothing is retried only after a backoff.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,8 +19,8 @@ use crate::strayed::StrayTimer;
 use crate::{Member, Membership, leader_calls};
 
 impl Membership {
-    /// Gives a manager whose certificate nobody accepts any more one that it signs itself, as it
-    /// has the authority's key: after months without power all managers may be in that place.
+    /// Lets a manager sign itself a new certificate with the CA key. After months without power,
+    /// every manager's certificate may have expired.
     async fn revive(&self) -> Result<()> {
         let active = self.active.lock().await;
         let Some(Member { tls, manager: Some(manager), .. }) = &active.member else {
@@ -69,7 +69,7 @@ impl Membership {
         self.active.lock().await.member.as_ref().map(|member| member.tls.identity())
     }
 
-    /// The managers wait for all nodes before another authority takes over.
+    /// A CA rotation waits until every node has reported that it trusts the new CA.
     pub(super) fn say_trust(&self, tls: &NodeTls) {
         let trust = tls.trust_name();
         self.description.send_if_modified(|known| {
@@ -79,7 +79,7 @@ impl Membership {
         });
     }
 
-    /// This node is to trust others than it does.
+    /// Returns `true` if the managers want this node to trust different CAs.
     fn mistrusts(&self, wanted: &NodeOrders) -> bool {
         !wanted.trust.is_empty() && wanted.trust != self.description.borrow().trust
     }

@@ -1,7 +1,6 @@
-//! Requests to found a cluster or to join one.
+//! The options and results of `swarm init` and `swarm join`.
 //!
-//! Owns: their fields. Does not know: how they are carried out.
-//! Invariant: addresses are as the user wrote them; an empty one is chosen by the node.
+//! Addresses are kept as the user wrote them. The node picks any that is empty.
 
 use types::{Availability, ClusterSpec, NodeId};
 

@@ -1,8 +1,6 @@
-//! The way back from the loss of all managers: the cluster's file, and nodes that follow it.
+//! Exports the cluster state, restores it after the loss of all managers, and lets nodes rejoin.
 //!
-//! Owns: whether a restore or a rejoin is right here, and the order of its steps.
-//! Does not know: the file's format, or what becomes of tasks that it lacks.
-//! Invariant: containers go on, and a cluster that has a leader is not torn in two.
+//! Containers keep running. A cluster that still has a leader is never split in two.
 
 use std::sync::Arc;
 use std::time::Duration;

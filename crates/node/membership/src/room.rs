@@ -1,7 +1,4 @@
-//! Whether a worker's disk has room.
-//!
-//! Owns: the look at it, and its words. Managers' stores look for themselves, as they write more.
-//! Does not know: what takes the room. Invariant: a disk at the edge does not flap.
+//! Reports when a worker's disk is full. On a manager, the Raft store does that.
 
 use nix::sys::statvfs::statvfs;
 use types::{Condition, ConditionCode};
@@ -32,7 +29,7 @@ impl Membership {
     }
 }
 
-/// There is room again only with twice as much.
+/// A full disk needs twice the minimum to count as free again, so that the condition does not flap.
 const fn is_full(free_bytes: u64, was_full: bool) -> bool {
     free_bytes < if was_full { 2 * FLOOR_BYTES } else { FLOOR_BYTES }
 }

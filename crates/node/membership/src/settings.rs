@@ -1,8 +1,7 @@
-//! What a node that is part of a cluster must know at its next start.
+//! The `swarm` directory, and the file in it that makes this node a member.
 //!
-//! Owns: the file that makes a node a member, and the layout of its directory.
-//! Invariant: the file is written last when joining and removed first when leaving, so that a node
-//! is either a member with everything it needs, or none.
+//! That file is written last when joining and removed first when leaving, so a node is either a
+//! complete member or none at all.
 
 use std::fs;
 use std::net::SocketAddr;

@@ -20,8 +20,8 @@ use types::{ClusterId, ErrorCode, Fault, NodeId};
 use super::{Active, Member, Membership, lock};
 use crate::settings::Settings;
 
-/// How long a question waits for a membership that begins; then it is told so. A manager's store
-/// took 7 s to open on a disk that others kept busy.
+/// How long a reader waits for a membership that is starting. A manager's store took 7 s to open on
+/// a busy disk.
 const BEGINNING_MAX: Duration = Duration::from_secs(15);
 /// Swarm's words.
 const CERTIFICATE_EXPIRED: &str = "Swarm certificates have expired. To replace them, leave the \
@@ -35,7 +35,7 @@ const NONE: &str = "This node is not a swarm manager. Use \"shoal swarm init\" o
 const STARTING: &str = "This node is not a swarm manager. Manager is being prepared or has trouble \
                         connecting to the cluster.";
 
-/// State of this node's membership, which decides what the managers can be asked here.
+/// The state of this node's membership, which decides which requests it can serve.
 pub enum Standing {
     None,
     Worker,
@@ -48,7 +48,7 @@ pub enum Standing {
 }
 
 impl Standing {
-    /// Docker's words for a node that is no manager.
+    /// Returns Docker's error for a node that is not a manager.
     pub fn fault(&self) -> Fault {
         let message = match self {
             Self::Locked => return lock::fault(),
@@ -61,7 +61,7 @@ impl Standing {
     }
 }
 
-/// The standing as it is shown.
+/// The status that readers see.
 #[derive(Clone)]
 pub(super) struct PublishedStanding {
     begins: bool,
@@ -106,19 +106,19 @@ impl PublishedStanding {
     }
 }
 
-/// One change of the membership; what it leaves is shown when it ends.
+/// Holds the lock for one change, and publishes the resulting status when it is dropped.
 pub(super) struct Change<'a> {
     active: MutexGuard<'a, Active>,
     shown: &'a watch::Sender<PublishedStanding>,
 }
 
 impl Change<'_> {
-    /// Whoever asks from now on waits for the membership that begins.
+    /// Makes readers wait for the membership that is starting.
     pub(super) fn begins(&self) {
         self.shown.send_replace(PublishedStanding::BEGINS);
     }
 
-    /// Publishes the node's standing as it is now, before the change is over.
+    /// Publishes the current status before the change is over.
     pub(super) fn show(&self) {
         self.shown.send_replace(PublishedStanding::of(&self.active));
     }
@@ -179,8 +179,7 @@ impl MembershipView for StatusWatch {
 }
 
 impl StatusWatch {
-    /// Returns the standing that decides what the control API can be asked on this node; waits a
-    /// while for a membership that begins.
+    /// Returns the status, waiting for a limited time if the membership is starting.
     pub async fn standing(&self) -> Standing {
         settled(&self.shown).await.standing()
     }
@@ -197,7 +196,7 @@ impl StatusWatch {
         Some((tls, self.facts_of(shown).managers))
     }
 
-    /// The same for those who do not wait.
+    /// Returns the status without waiting.
     pub fn standing_now(&self) -> Standing {
         self.shown.borrow().clone().standing()
     }

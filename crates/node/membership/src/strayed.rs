@@ -1,8 +1,6 @@
-//! A manager of a cluster that goes on without it: its log is that of the old members.
+//! Rejoins the Raft group when the cluster has continued without this manager.
 //!
-//! Owns: telling that from an election or a manager that has just joined.
-//! Does not know: why the others go on without it.
-//! Invariant: the old log goes only after a leader has taken this node in as a new member.
+//! The old log is deleted only after a leader has accepted this node as a new member.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +9,7 @@ use anyhow::{Context as _, Result};
 use super::{Member, Membership};
 use crate::{checks, leader_calls};
 
-/// More than an election takes, or the news of a manager that has joined.
+/// Longer than an election, or than it takes to learn of a manager that has joined.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Since when the cluster's managers have not been the ones that this manager knows.

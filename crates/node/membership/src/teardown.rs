@@ -1,8 +1,6 @@
-//! What a node takes away when it leaves its cluster, and when its daemon ends.
+//! `swarm leave`, and the cleanup when the daemon exits.
 //!
-//! Owns: removing tasks' containers and networks, and what only those need.
-//! Does not know: the membership. Invariant: while a container is there, nothing that it or the
-//! next daemon needs is touched.
+//! While a container exists, nothing that it or the next daemon needs is removed.
 
 use std::collections::BTreeMap;
 

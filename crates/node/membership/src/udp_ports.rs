@@ -1,8 +1,7 @@
-//! Whether the cluster's UDP ports are free on this host.
+//! Checks that the cluster's UDP ports are free on this host, and names the process that has one.
 //!
-//! Owns: trying them, and finding out who holds one. Does not know: which ports a cluster has.
-//! Invariant: nothing is held afterwards. Asked before this node is a member, so that whoever holds
-//! a port is not this node itself; what it had of a cluster before is given a moment to go.
+//! The check runs before the node is a member, so a port in use is not its own. Sockets from an
+//! earlier membership get a moment to close.
 
 use std::fs;
 use std::io::ErrorKind;

@@ -1,7 +1,7 @@
-//! Sampling the usage of this node's tasks, and of its machine.
+//! Samples the resource usage of this node's tasks and its host, and keeps the last day across
+//! restarts.
 //!
-//! Owns: the period, the kernel's files, and the file that keeps the day across restarts.
-//! Does not know: other nodes. Invariant: a request reads memory only, never a container.
+//! A request is served from memory, and never reads a container's files.
 
 use std::collections::BTreeMap;
 use std::fs;

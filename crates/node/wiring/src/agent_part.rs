@@ -1,4 +1,4 @@
-//! The agent with this node's containers, network and clock.
+//! Builds the agent with the real runtime, network and clock.
 
 use agent::{Agent, AgentHandle, GrpcDialer};
 use anyhow::Result;

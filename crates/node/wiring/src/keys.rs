@@ -1,4 +1,4 @@
-//! The secrets of a manager on its disk.
+//! A manager's keys on disk, and the unlock key that can protect them.
 
 use std::path::PathBuf;
 
@@ -25,7 +25,7 @@ impl ManagerKeys {
         Ok(DataKey::load(&self.data, &self.lock)?)
     }
 
-    /// Draws one.
+    /// Generates the key for the Raft log.
     pub(crate) fn make_data(&self) -> Result<DataKey> {
         let key = DataKey::generate()?;
         key.save_new(&self.data, &self.lock)?;

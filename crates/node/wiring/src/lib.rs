@@ -1,11 +1,7 @@
-//! The manager and the agent of a node, each put together from its concrete pieces.
+//! Builds a node's manager and agent from their concrete parts, and stops them again.
 //!
-//! Owns: starting them, ending them, and a manager's keys on its disk.
-//! Does not know: when a node is which. Invariant: when one is stopped, nothing of it goes on.
-//!
-//! Public functions return boxed futures. The body of an `async fn` is compiled where it is
-//! awaited: behind a box the code of manager and agent is compiled here, once, and not again for
-//! every crate above and its tests.
+//! The public functions return boxed futures. An `async fn` is compiled where it is awaited, so the
+//! box keeps the manager and the agent from being compiled again in every crate above this one.
 
 mod agent_part;
 mod keys;

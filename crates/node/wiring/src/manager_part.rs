@@ -1,7 +1,4 @@
-//! The manager in a node: its store, its port and its loops.
-//!
-//! Owns: starting them in order, and ending them together.
-//! Does not know: how any of them works. Invariant: when it is stopped, nothing of it goes on.
+//! Starts a manager's Raft store, port and control loops in order, and stops them together.
 
 mod conditions;
 
@@ -154,9 +151,8 @@ impl ManagerPart {
         self.store().raft().shutdown().await;
     }
 
-    /// Waits until a question to this manager is answered, by itself or by the leader, which must
-    /// have taken it for a manager; and until it votes: else the next manager that is lost may
-    /// leave no majority.
+    /// Waits until this manager can serve a request and can vote. Without the vote, losing another
+    /// manager could lose the quorum.
     #[must_use]
     pub fn until_it_answers(&self, wait: Duration) -> BoxFuture<'_, bool> {
         let answers = async {

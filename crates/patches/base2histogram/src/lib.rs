@@ -1,13 +1,12 @@
-//! Stands in for the crate `base2histogram`, below openraft.
+//! A replacement for openraft's dependency `base2histogram` that records nothing.
 //!
-//! openraft counts the sizes of its batches in histograms that nobody can read unless its feature
-//! `runtime-stats` is on, which it is not here. The real crate fills lookup tables of 27 MB for the
-//! first histogram of a process: more than half of the memory of an idle manager.
+//! openraft counts its batch sizes in histograms that can only be read with the `runtime-stats`
+//! feature, which is off. The real crate fills 27 MB of lookup tables for the first histogram,
+//! which is more than half the memory of an idle manager.
 //!
-//! Owns: as much of the interface as openraft uses without that feature. Whoever turns the feature
-//! on, or takes a later openraft, gets an error from the compiler and removes this crate from
-//! `[patch.crates-io]`, or adds what is missing.
-//! Does not know: anything. Invariant: nothing is recorded, so every answer is "no samples".
+//! This crate has only the interface that openraft uses without that feature. If the feature or a
+//! later openraft needs more, the build fails: add what is missing, or remove this crate from
+//! `[patch.crates-io]`.
 
 use std::fmt;
 use std::marker::PhantomData;

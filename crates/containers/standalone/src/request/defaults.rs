@@ -1,7 +1,4 @@
-//! Values that a request leaves out.
-//!
-//! Owns: docker's defaults, and the merge with an image. Does not know: which values are valid.
-//! Invariant: the request wins over the image.
+//! Fills in the values that a request leaves out, from Docker's defaults and from the image.
 
 use std::collections::BTreeSet;
 

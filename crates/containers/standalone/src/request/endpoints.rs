@@ -1,6 +1,4 @@
-//! A container's settings on its networks.
-//!
-//! Owns: reading addresses and links, and which networks go together. Does not know: any network.
+//! Parses a container's per-network settings, and checks which networks can be combined.
 
 use std::str::FromStr;
 

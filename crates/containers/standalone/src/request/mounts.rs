@@ -1,7 +1,5 @@
-//! The five ways to ask for a mount, as one list.
-//!
-//! Owns: the notation of `-v`, `--tmpfs` and `--volumes-from`, and which one wins.
-//! Does not know: the host's files and volumes. Invariant: no target stands twice.
+//! Merges `-v`, `--mount`, `--tmpfs`, `--volumes-from` and the image's volumes into one list, in
+//! which each target appears once.
 
 use std::collections::BTreeSet;
 

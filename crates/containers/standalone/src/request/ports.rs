@@ -1,6 +1,4 @@
-//! Exposed and published ports.
-//!
-//! Owns: docker's notation. Does not know: which ports are free.
+//! Parses exposed and published ports in Docker's notation.
 
 use std::collections::BTreeSet;
 

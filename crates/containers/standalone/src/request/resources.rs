@@ -1,7 +1,6 @@
-//! Limits of memory, processors, processes and block devices.
+//! Validates limits on memory, CPUs, processes and block devices, for a create or an update.
 //!
-//! Owns: their checks, at creation and in an update. Does not know: control groups.
-//! Invariant: a limit that the kernel lacks is dropped with a warning, as docker does.
+//! As in Docker, a limit that the kernel does not support is dropped with a warning.
 
 use std::collections::BTreeSet;
 

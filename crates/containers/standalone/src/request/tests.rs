@@ -1,4 +1,4 @@
-//! Requests and what becomes of them.
+//! Tests of request validation and defaults.
 
 use serde_json::{Value, json};
 

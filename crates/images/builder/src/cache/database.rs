@@ -1,7 +1,6 @@
-//! The cache's records on disk.
+//! Stores the cache's records in `build.redb`.
 //!
-//! Owns: `build.redb` and the form of its rows. Does not know: their meaning.
-//! Invariant: a damaged file costs the cache, and never the start of the daemon.
+//! A damaged file is discarded. That loses the cache, but never stops the daemon from starting.
 
 use std::path::Path;
 

@@ -1,8 +1,7 @@
-//! Directories that builds change in place: cache mounts, and copies of contexts.
+//! The cached directories that builds change in place: cache mounts, and copies of contexts.
 //!
-//! Owns: their locks and sizes. Does not know: their content.
-//! Invariant: a directory that the index does not name is deleted. Contexts are not saved, so a
-//! power cut cannot leave one with empty files that look current.
+//! A directory that is not in the index is deleted. Contexts are not kept across restarts, because
+//! a power cut could leave empty files that look up to date.
 
 use std::path::PathBuf;
 use std::sync::Arc;

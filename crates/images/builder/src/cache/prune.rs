@@ -1,8 +1,7 @@
-//! The cache as `du` shows it, `prune`, and the cache's own limits.
+//! Lists the cache for `docker buildx du`, prunes it, and enforces its limits.
 //!
-//! Owns: filters, and the order of removal: the longest unused first, upper layers before lower.
-//! Does not know: how anything is deleted.
-//! Invariant: an entry is a layer or a folder. A layer goes with every record that stands on it.
+//! An entry is a layer or a directory. The least recently used entries go first, and upper layers
+//! before lower ones. Removing a layer removes every record that is built on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -175,7 +174,7 @@ fn bytes_to_keep(choice: &PruneRequest, used: i64, free: i64) -> Option<i64> {
     for_room.into_iter().chain(given(choice.max_used_space)).min().max(given(choice.reserved_space))
 }
 
-/// One of the filters must hold, each with all of its comma-separated terms.
+/// An entry is selected if it matches all comma-separated terms of any one filter.
 fn parse_choice(choice: &PruneRequest) -> Result<Filter> {
     let terms =
         |text: &String| text.split_terminator(',').map(parse_term).collect::<Result<Vec<_>>>();

@@ -1,7 +1,6 @@
-//! A socket on this node that leads to the client's ssh agent.
+//! A socket on this node that forwards to the client's SSH agent.
 //!
-//! Owns: the socket and its connections. Does not know: the agent's protocol.
-//! Invariant: no key reaches this node, and all connections end with the socket.
+//! No key reaches this node, and all connections close with the socket.
 
 use std::fs::File;
 use std::os::fd::AsRawFd;

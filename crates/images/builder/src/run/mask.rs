@@ -1,7 +1,7 @@
-//! Hides the values of secrets in the output of a step.
+//! Hides secret values in the output of a step, even when they span several chunks.
 //!
-//! Owns: finding them across the pieces of a stream. Does not know: other encodings of a value.
-//! Invariant: bytes are held back only while they may still become a secret.
+//! Bytes are held back only while they could still be the start of a secret. Encoded forms of a
+//! secret, such as base64, are not detected.
 
 use bytes::Bytes;
 

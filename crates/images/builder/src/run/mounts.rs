@@ -1,8 +1,7 @@
-//! The mounts of a RUN step.
+//! Prepares the bind, cache, secret and SSH mounts of a RUN step.
 //!
-//! Owns: finding or making the source of each. Does not know: how anything is mounted.
-//! Invariant: cache mounts are locked in the order of their keys, so two steps never wait for each
-//! other. A step never writes to a context or a layer: it gets a copy.
+//! Cache mounts are locked in the order of their keys, so two steps cannot deadlock. A writable
+//! mount of a context or a layer gets a copy.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,7 +1,7 @@
-//! Network namespaces for the RUN steps of one build.
+//! Creates network namespaces for the RUN steps of a build, and reuses them between steps.
 //!
-//! Owns: making them, and using one again for the next step. Does not know: the data path.
-//! Invariant: each is removed with the build, however that ends; after a crash the keeper does it.
+//! They are removed when the build ends for any reason. After a crash, the supervisor of standalone
+//! containers removes them.
 
 use std::sync::{Arc, Mutex};
 

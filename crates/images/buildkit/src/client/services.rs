@@ -1,7 +1,5 @@
-//! The client's answers on the back channel.
-//!
-//! Owns: files, secrets, logins and agents for the daemon, and taking its outputs.
-//! Does not know: the state of the build.
+//! The client's side of the session: serves files, secrets, credentials and SSH agents, and
+//! receives outputs.
 
 use std::path::PathBuf;
 use std::sync::Arc;

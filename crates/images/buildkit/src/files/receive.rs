@@ -1,8 +1,8 @@
-//! The receiving side of a directory.
+//! Receives a directory: compares each entry with the disk, and writes those that differ.
 //!
-//! Owns: comparing entries with the disk, and writing them. Does not know: the connection.
-//! Invariant: nothing is written outside the directory: an entry's parent is a directory of this
-//! transfer, and no name comes twice. A file gets its time last, so half a file is never current.
+//! Nothing is written outside the directory, because an entry's parent must be a directory of this
+//! transfer and no name may repeat. A file's timestamp is set last, so a partial file never looks
+//! up to date.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;

@@ -1,8 +1,7 @@
-//! The sending side of a directory.
+//! Sends a directory.
 //!
-//! Owns: the walk and its filter. Does not know: the connection.
-//! Invariant: only files that were listed are read. A running container may be able to write the
-//! directory, so a listed name that has become a symlink or a FIFO is refused.
+//! Only listed files are read. A running container may be writing to the directory, so a listed
+//! file that has become a symlink or a FIFO is rejected.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

@@ -1,4 +1,4 @@
-//! A sender and a receiver joined in memory.
+//! Tests of a sender and a receiver that are connected in memory.
 
 use std::fs;
 use std::os::unix::fs::symlink;

@@ -1,8 +1,7 @@
-//! The `LLBBridge` service, over which buildx drives a build.
+//! The `LLBBridge` service, through which buildx drives a build.
 //!
-//! Owns: capabilities, and references to results. Does not know: LLB, except for one source.
-//! Invariant: the definition of a result is only its id. Clients hand it back unread when one
-//! target builds on another.
+//! Shoal has no LLB solver. The definition of a result holds only its ID, which works because
+//! clients pass it back unread when one target builds on another.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Seek};

@@ -1,8 +1,6 @@
-//! The node's own record of the networks that it has for itself.
+//! The database of this node's local networks, which outlives cluster memberships.
 //!
-//! Owns: one small database file, which outlives memberships.
-//! Does not know: what a network is in the kernel.
-//! Invariant: a network is on disk before the call returns.
+//! A network is on disk before the call returns.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +13,7 @@ use super::{DbError, FORMAT};
 
 const NETWORKS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("networks");
 
-/// The database of one node's own networks.
+/// The database of this node's local networks.
 #[derive(Debug)]
 pub struct NetworkDb {
     db: Database,

@@ -1,7 +1,7 @@
-//! A database that format 1 wrote is kept in the repository, and opened here.
+//! Opens a recorded task database of format 1.
 //!
-//! When the format changes, this file stays and another one is recorded beside it, with
-//! `SHOAL_RECORD_DIR=… cargo test -p agent recorded`.
+//! When the format changes, keep this sample and record another with `SHOAL_RECORD_DIR=… cargo test
+//! -p agent recorded`.
 
 use std::path::{Path, PathBuf};
 

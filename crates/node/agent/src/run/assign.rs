@@ -1,7 +1,6 @@
-//! Assignments: recorded, then acted on.
+//! Applies the managers' task assignments.
 //!
-//! Owns: gathering the parts of a set, refusing old ones, telling the task loops.
-//! Does not know: how a task is run. Invariant: nothing is acted on before it is on disk.
+//! The parts of a set are collected first, and nothing is acted on before it is on disk.
 
 use interfaces::network::Network;
 use interfaces::runtime::Runtime;

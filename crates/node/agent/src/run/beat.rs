@@ -1,8 +1,6 @@
-//! Heartbeats: that this node lives, what is wrong with it, and whose clock is ahead.
+//! Sends heartbeats with this node's conditions, and compares its clock with the manager's.
 //!
-//! Owns: what a heartbeat says, and the comparison of clocks by its answer.
-//! Does not know: what the managers make of it.
-//! Invariant: a comparison comes with the bound of its error, which is half of the round trip.
+//! The comparison is accurate to half the round-trip time.
 
 use base::Millis;
 use interfaces::network::Network;
@@ -59,8 +57,8 @@ where
     }
 }
 
-/// Beats come more often than a long heartbeat asks for: a node that is away must be suspected long
-/// before its tasks are replaced.
+/// Heartbeats are sent more often than a long configured period asks, because a node that is down
+/// must be suspected long before its tasks are replaced.
 pub(super) fn beat_period(heartbeat: Millis) -> Millis {
     heartbeat.min(types::limits::BEAT_PERIOD_MAX)
 }

@@ -1,7 +1,6 @@
-//! Looks at networks that a manager asks for.
+//! Runs the network checks that a manager requests.
 //!
-//! Owns: how many go on at a time, and the answers. Does not know: what is looked at.
-//! Invariant: every question is answered while its session lasts; its answers end with it.
+//! Every request gets a response as long as its session lasts.
 
 use std::sync::Arc;
 
@@ -18,7 +17,7 @@ use wire::v1::{self, ManagerMessage, NodeMessage};
 use super::Agent;
 use crate::logs::LogUplink;
 
-/// Looks at a time; each sends some thousand packets a second for a few seconds.
+/// Concurrent checks. Each sends a few thousand packets per second for a few seconds.
 const CHECKS_MAX: usize = 4;
 
 /// The question's id, and what was found.

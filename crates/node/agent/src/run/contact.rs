@@ -1,8 +1,8 @@
-//! Whether a manager is heard, for those who otherwise judge by themselves.
+//! Tracks whether a manager is reachable, for the parts of the network that otherwise decide on
+//! their own.
 //!
-//! Owns: when one was last heard, and the word of it. Does not know: what is done about it.
-//! Invariant: contact is lost after a silence as long as the one after which a manager suspects a
-//! node, whether or not a session still stands.
+//! Contact is lost after the same silence that makes a manager suspect a node, even if the session
+//! is still open.
 
 use base::Millis;
 use tokio::sync::watch;
@@ -18,7 +18,7 @@ pub struct PathLinks {
     pub contact: watch::Sender<bool>,
 }
 
-/// The same, with the time.
+/// Publishes whether a manager is reachable.
 pub(super) struct Contact {
     pub(super) links: PathLinks,
     heard: Millis,

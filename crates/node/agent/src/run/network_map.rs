@@ -1,10 +1,7 @@
-//! The network map: what the managers say of the networks, carried out in the order it came.
+//! Applies the managers' network map updates, one at a time and in order.
 //!
-//! Owns: gathering the parts of an update, the queue before the port, the word back to the
-//! manager. Does not know: what the parts mean.
-//! Invariant: updates are carried out one at a time and in order; one that fails is tried again
-//! until it succeeds or a full one makes it needless. Those that wait are joined, so that a data
-//! path that was slow for a while is not behind for longer.
+//! A failed update is retried until it succeeds or a full update replaces it. Queued updates are
+//! merged, so a data path that was slow for a while catches up quickly.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -91,7 +88,7 @@ impl Queue {
     }
 }
 
-/// Carries out what is queued; ends with the agent, which aborts it.
+/// Applies queued updates until the agent aborts it.
 pub(crate) async fn carry_out<R: Runtime, N: Network, C: Clock>(
     node: Arc<Node<R, N, C>>,
     queue: Arc<Queue>,

@@ -1,6 +1,4 @@
-//! What an agent is made of, and how its daemon talks to it.
-//!
-//! Owns: these shapes. Does not know: the loop.
+//! The options that an agent is built from, and the handle through which the daemon watches it.
 
 use std::sync::Arc;
 
@@ -34,7 +32,7 @@ pub struct Options<R, N, C, D> {
     pub images: Option<crate::ImageLinks>,
 }
 
-/// A manager wants to ask something of this node's containers.
+/// A manager's request for a connection, over which it will ask about this node's containers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
     /// Its address, to which this node opens a connection.
@@ -45,7 +43,7 @@ pub struct Call {
     pub peer: Option<wire::v1::PeerCall>,
 }
 
-/// Orders of the managers for the node itself, not for its tasks.
+/// What the managers want of the node itself, as opposed to its tasks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeOrders {
     pub role: Option<NodeRole>,

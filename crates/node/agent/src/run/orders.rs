@@ -1,8 +1,7 @@
-//! What the managers want of the node itself.
+//! Applies the managers' directives for the node itself, such as its role and their addresses.
 //!
-//! Owns: taking it in, and remembering what the next start needs.
-//! Does not know: how a role is changed or a certificate renewed; the daemon sees to that.
-//! Invariant: addresses of managers are on disk before they are used.
+//! Manager addresses are stored before they are used. The `membership` crate changes the role and
+//! renews the certificate.
 
 use base::Millis;
 use interfaces::network::Network;

@@ -1,8 +1,6 @@
-//! Managers that were restored from a file, and this node's tasks that they may not know.
+//! Reports the tasks that restored managers may not know about.
 //!
-//! Owns: the incarnation that the node follows, and the list of those tasks.
-//! Does not know: which of them are adopted.
-//! Invariant: a task from before a restore goes on until the managers name it or dismiss it.
+//! A task from before a restore keeps running until the managers adopt it or dismiss it.
 
 use std::collections::BTreeMap;
 

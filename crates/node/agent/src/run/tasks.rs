@@ -1,7 +1,6 @@
-//! The beginning of task loops: of new tasks, and of those that an earlier daemon had.
+//! Starts the loops of new tasks, and of those that an earlier daemon ran.
 //!
-//! Owns: reading a stored task. Does not know: the session.
-//! Invariant: a container that belongs to no stored task is removed.
+//! A container that belongs to no stored task is removed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

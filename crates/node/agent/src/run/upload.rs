@@ -1,7 +1,4 @@
-//! Log uploads: the lines of tasks, for who follows them.
-//!
-//! Owns: how many go on at a time. Does not know: how a log is read or sent.
-//! Invariant: an upload ends with its session, or when it is no longer wanted.
+//! Starts and limits log uploads. An upload ends with its session, or when it is cancelled.
 
 use std::sync::Arc;
 

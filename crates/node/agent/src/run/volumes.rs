@@ -1,7 +1,6 @@
-//! Volumes in the agent's loop: orders to their keeper, its reports to the managers.
+//! Passes the managers' volume orders to the volume workers, and the workers' reports back.
 //!
-//! Owns: the stored orders, and the newest answers. Does not know: what the keeper does.
-//! Invariant: orders are on disk before anybody sees them, and their secrets never are.
+//! Orders are stored before anything acts on them. Their secrets are never stored.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +19,7 @@ use crate::db::{Batch, DbError};
 use crate::logs::LogUplink;
 use crate::volumes::{Standing, Standings, TaskVolumes, VolumeEnds};
 
-/// Free room is reported to this many leading bits, so that an idle node sends nothing.
+/// Free disk space is rounded to this many leading bits, so that an idle node sends nothing.
 const FREE_BITS: u32 = 5;
 
 pub(super) struct Volumes {
@@ -56,7 +55,7 @@ impl Volumes {
         (volumes, ends)
     }
 
-    /// Waits for a word of the keeper.
+    /// Waits for a report from the volume workers.
     pub(super) async fn changed(&mut self, clock: &impl Clock) {
         tokio::select! {
             biased;
@@ -72,7 +71,7 @@ impl Volumes {
         (self.sent, self.may_differ) = (None, true);
     }
 
-    /// `true` if the node is the home of a volume whose tasks run on a lease.
+    /// Returns `true` if the node is the primary of a volume whose tasks run on a lease.
     pub(super) fn has_lease(&self, node: NodeId) -> bool {
         let orders = self.orders.borrow();
         orders.iter().any(|order| order.volume.home == Some(node) && order.volume.is_leased())

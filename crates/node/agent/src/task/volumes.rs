@@ -1,7 +1,6 @@
-//! The steps of a task that has volumes of the cluster.
+//! Waits for a task's cluster volumes, and passes their lease to the runtime.
 //!
-//! Owns: the wait for them, and handing the lease to the runtime. Does not know: its length.
-//! Invariant: a container has its lease before it starts, and keeps it while it stops.
+//! A container has its lease before it starts, and keeps it while it stops.
 
 use std::sync::Arc;
 

@@ -1,8 +1,7 @@
-//! What is wrong with this manager, as it knows itself.
+//! Reports a manager's full disk or halted store as node conditions.
 //!
-//! Owns: the words for a full disk and a store that has stopped.
-//! Does not know: who is told; the agent and the control API watch.
-//! Invariant: a text says nothing that changes from moment to moment: it travels through the log.
+//! The messages go through the Raft log, so they contain nothing that changes from moment to
+//! moment.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
