@@ -6,6 +6,7 @@
 mod artifact;
 mod base_images;
 mod cache;
+mod cache_key;
 mod context;
 mod copy;
 mod delegation;
@@ -36,6 +37,7 @@ use runtime::ContainerRuntime;
 use tokio::sync::Semaphore;
 
 pub use crate::cache::Cache;
+use crate::cache_key::key_of;
 pub use crate::context::Upload;
 pub use crate::frontend::Pace;
 
@@ -206,14 +208,5 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The digest of anything that a cache key is made of.
-fn key_of(parts: &impl serde::Serialize) -> String {
-    buildkit::digest(
-        &serde_json::to_vec(&(KEY_VERSION, parts)).expect("keys have no maps with odd keys"),
-    )
-}
-
-/// To be raised when a step gives other files than it did.
-const KEY_VERSION: u32 = 1;
 /// Steps mostly wait for downloads, and one of them must not hold up all builds of a small node.
 const SLOTS_MIN: usize = 4;

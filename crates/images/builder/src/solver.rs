@@ -1,9 +1,9 @@
-//! Performs the steps of a plan, unless the cache has them.
+//! Performs the steps of a build plan that the cache has no result for.
 //!
-//! Owns: both cache keys, and which steps run. A step's *recipe* is its words and the recipes of
-//! its inputs, known before anything runs. Its *content* key is its words and what its inputs hold.
-//! Does not know: how files are copied or programs run.
-//! Invariant: a result is never older than the cached result of one of its inputs.
+//! The solver first fetches the sources whose content only their files can tell, then computes each
+//! step's definition key and looks it up. Steps that miss are performed as their inputs become
+//! ready, and get a second chance in the cache by their content key. [`crate::cache_key`]
+//! explains both keys.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::inline_cache::Imported;
 use crate::options::Sandbox;
 use crate::run::Networks;
 use crate::tree::{Tree, set_mode};
-use crate::{Build, Pace, Result, blocking, copy, key_of, selection};
+use crate::{Build, Pace, Result, blocking, cache_key, copy, selection};
 
 pub(crate) struct Solver<'a> {
     pub(crate) build: Build<'a>,
@@ -37,14 +37,14 @@ pub(crate) struct Solver<'a> {
 
 #[derive(Default)]
 struct StepState {
-    recipe: String,
-    /// Digests of those of its sources that are plain files.
+    definition_key: String,
+    /// The digest of each source, if it was known before the build started.
     digests: Vec<Option<String>>,
-    /// It or a step below it must run again.
+    /// `--no-cache` applies to this step or to one that it depends on.
     is_fresh: bool,
     /// Its result in the cache.
     hit: Option<Stack>,
-    /// Set when it is done; empty for plain files.
+    /// Set when the step is done. A step that only yields files has no layers.
     stack: SetOnce<Stack>,
     tree: OnceCell<Tree>,
 }
@@ -77,11 +77,11 @@ impl<'a> Solver<'a> {
         self.perform_all(all.clone().filter(|at| is_known_by_files(self.work(*at))).collect())
             .await?;
         for at in all.clone() {
-            self.compute_recipe(at).await?;
+            self.compute_definition_key(at).await?;
         }
         self.find_hits();
         let missed = self.states.iter().filter(|state| state.hit.is_none() && !state.is_fresh);
-        let missed = BTreeSet::from_iter(missed.map(|state| &state.recipe));
+        let missed = BTreeSet::from_iter(missed.map(|state| &state.definition_key));
         if self.states[self.plan.target].hit.is_none()
             && self.build.job.attrs.get("no-cache").is_none_or(|stages| !stages.is_empty())
         {
@@ -112,14 +112,14 @@ impl<'a> Solver<'a> {
         &self.plan.steps[at].work
     }
 
-    pub(crate) fn recipe(&self, at: StepNumber) -> &str {
-        &self.states[at].recipe
+    pub(crate) fn definition_key(&self, at: StepNumber) -> &str {
+        &self.states[at].definition_key
     }
 
     fn vertex(&self, at: StepNumber) -> Vertex {
-        match (&self.plan.steps[at].name, self.recipe(at)) {
+        match (&self.plan.steps[at].name, self.definition_key(at)) {
             (name, "") => self.build.job.vertex(name),
-            (name, recipe) => self.build.job.progress.vertex(recipe.to_owned(), name),
+            (name, definition_key) => self.build.job.progress.vertex(definition_key.to_owned(), name),
         }
     }
 
@@ -154,41 +154,41 @@ impl<'a> Solver<'a> {
         }
     }
 
-    async fn compute_recipe(&mut self, at: StepNumber) -> Result<()> {
-        let (work, mut digests, mut parts) = (self.work(at), Vec::new(), Vec::new());
+    async fn compute_definition_key(&mut self, at: StepNumber) -> Result<()> {
+        let work = self.work(at);
+        let mut digests = Vec::new();
+        let mut inputs = Vec::new();
         if let Work::Layer { base, change } = work {
-            parts.push(self.recipe(*base).to_owned());
+            inputs.push(self.definition_key(*base).to_owned());
             for source in change.sources() {
+                // Only the selected files count, so that editing another file of the context does
+                // not invalidate this step.
                 let digest = if is_known_by_files(self.work(source.step)) {
                     Some(self.digest(at, source).await?)
                 } else {
                     None
                 };
-                parts.push(digest.clone().unwrap_or_else(|| self.recipe(source.step).to_owned()));
+                let source_key = self.definition_key(source.step);
+                inputs.push(digest.clone().unwrap_or_else(|| source_key.to_owned()));
                 digests.push(digest);
             }
         }
         let is_fresh = self.plan.steps[at].no_cache
             || work.inputs().iter().any(|input| self.states[*input].is_fresh);
         let state = &mut self.states[at];
-        (state.recipe, state.digests, state.is_fresh) =
-            (key_of(&("recipe", work, parts)), digests, is_fresh);
+        state.definition_key = cache_key::definition_key(work, &inputs);
+        state.digests = digests;
+        state.is_fresh = is_fresh;
         Ok(())
     }
 
     fn find_hits(&mut self) {
-        // For each step, the latest time at which it or a step below it was stored.
-        let mut latest_ns = Vec::new();
+        let mut freshness = cache_key::Freshness::default();
         for (step, state) in self.plan.steps.iter().zip(&mut self.states) {
-            let below_ns =
-                step.work.inputs().iter().map(|input| latest_ns[*input]).max().unwrap_or(0);
-            let found = self
-                .build
-                .cache()
-                .find(&state.recipe)
-                .filter(|(_, stored_ns)| !state.is_fresh && *stored_ns >= below_ns);
-            latest_ns.push(found.as_ref().map_or(below_ns, |(_, stored_ns)| *stored_ns));
-            state.hit = found.map(|(stack, _)| stack);
+            let cached = self.build.cache().find(&state.definition_key).filter(|_| !state.is_fresh);
+            let stored_ns = cached.as_ref().map(|(_, stored_ns)| *stored_ns);
+            let is_usable = freshness.add_step(&step.work.inputs(), stored_ns);
+            state.hit = cached.filter(|_| is_usable).map(|(stack, _)| stack);
         }
     }
 
@@ -279,61 +279,61 @@ impl<'a> Solver<'a> {
         Ok(Stack::default())
     }
 
+    /// Adds one layer to `base`, from the cache if its content key is there.
     async fn layer(&self, at: StepNumber, base: &Stack, change: &Change) -> Result<Stack> {
-        let (step, state, cache) = (&self.plan.steps[at], &self.states[at], self.build.cache());
-        let mut digests = Vec::new();
-        for (source, known) in change.sources().into_iter().zip(&state.digests) {
-            digests.push(if let Some(known) = known {
-                known.clone()
-            } else {
-                self.digest(at, source).await?
-            });
-        }
+        let step = &self.plan.steps[at];
+        let cache = self.build.cache();
+        let vertex = self.vertex(at);
+        // `COPY --link` does not see the layers below it, so they are not part of its key either.
         let is_linked = matches!(change, Change::Copy(copy) if copy.link);
         let lower = if is_linked { Snapshot::default() } else { base.snapshot.clone() };
-        // A step that writes nothing still counts: it may have filled a cache mount.
-        let before = base
-            .stamps
-            .last()
-            .filter(|_| !is_linked)
-            .map(|stamp| (&stamp.content, stamp.created_ns));
-        let content = key_of(&("content", change, lower.diff_ids(), before, digests));
-        let turn = cache.turn(&content).await;
-        let found = cache.find(&content).map(|(stack, _)| stack);
-        let found = found.or_else(|| self.imported.get(&content).cloned());
-        // Overlayfs takes no directory twice.
-        let fits = |(layer, _): &(_, Stamp)| {
-            (!step.no_cache || turn.is_result_new) && !base.snapshot.layers().contains(layer)
-        };
-        let vertex = self.vertex(at);
-        let (snapshot, stamp) = if let Some((layer, stamp)) =
-            found.as_ref().and_then(Stack::top).filter(fits)
-        {
+        let previous = base.stamps.last().filter(|_| !is_linked);
+        let digests = self.source_digests(at, change).await?;
+        let content_key = cache_key::content_key(change, &lower.diff_ids(), previous, &digests);
+
+        // If another build is performing the same step, wait for it and use its result.
+        let guard = cache.turn(&content_key).await;
+        let may_use_cache = !step.no_cache || guard.is_result_new;
+        let cached = cache.find(&content_key).map(|(stack, _)| stack);
+        let cached = cached.or_else(|| self.imported.get(&content_key).cloned());
+        // Overlayfs rejects a stack that has the same directory twice.
+        let reusable = cached
+            .as_ref()
+            .and_then(Stack::top)
+            .filter(|(layer, _)| may_use_cache && !base.snapshot.layers().contains(layer));
+
+        let mut stamps = base.stamps.clone();
+        let snapshot = if let Some((layer, stamp)) = reusable {
             vertex.cached();
-            (
-                self.build
-                    .runtime()
-                    .images()
-                    .pin([base.snapshot.layers(), &[layer]].concat())
-                    .await
-                    .map_err(Failure::new)?,
-                stamp,
-            )
+            stamps.push(stamp);
+            let layers = [base.snapshot.layers(), &[layer]].concat();
+            self.build.runtime().images().pin(layers).await.map_err(Failure::new)?
         } else {
             let snapshot = vertex.run(self.change(change, lower, &base.snapshot, &vertex)).await?;
-            turn.note_run();
-            (
-                snapshot,
-                Stamp {
-                    recipe: state.recipe.clone(),
-                    content: content.clone(),
-                    created_ns: buildkit::now().ns(),
-                },
-            )
+            guard.note_run();
+            stamps.push(Stamp {
+                recipe: self.definition_key(at).to_owned(),
+                content: content_key.clone(),
+                created_ns: buildkit::now().ns(),
+            });
+            snapshot
         };
-        let stack = Stack { snapshot, stamps: [base.stamps.clone(), vec![stamp]].concat() };
-        [&content, &state.recipe].iter().for_each(|key| cache.store(key, &stack, &step.name));
+        let stack = Stack { snapshot, stamps };
+        cache.store(&content_key, &stack, &step.name);
+        cache.store(self.definition_key(at), &stack, &step.name);
         Ok(stack)
+    }
+
+    /// Returns the digest of each source, waiting for the steps that produce them.
+    async fn source_digests(&self, at: StepNumber, change: &Change) -> Result<Vec<String>> {
+        let mut digests = Vec::new();
+        for (source, known) in change.sources().into_iter().zip(&self.states[at].digests) {
+            digests.push(match known {
+                Some(known) => known.clone(),
+                None => self.digest(at, source).await?,
+            });
+        }
+        Ok(digests)
     }
 
     /// Makes a layer on `lower`, and puts it on `base`.
@@ -365,7 +365,7 @@ impl<'a> Solver<'a> {
     }
 }
 
-/// `true` if its words do not say what it holds, so that it is fetched at every build.
+/// Returns `true` for a source without a checksum, which has to be fetched in every build.
 fn is_known_by_files(work: &Work) -> bool {
     match work {
         Work::Context { .. } => true,

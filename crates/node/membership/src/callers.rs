@@ -16,9 +16,14 @@ use interfaces::store::Store as _;
 use pki::{Connector, ExpectedPeer, NodeKey, NodeTls, RootCa, Subject, wall_now};
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Code, Status};
-use types::{Node, NodeDescription};
+use types::{Node, NodeDescription, NodeRole};
+
+use types::{ManagerStatus, NodeSpec};
+use state::{Author, Change, ChangeSet, Proposal};
+use wire::v1;
 
 use super::*;
+use crate::found::InitPlan;
 
 /// To whom an RPC is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,8 +9,18 @@ use pki::files::StoredIdentity;
 use pki::{JoinToken, NodeKey, RootCa, Subject};
 use types::{Availability, Cluster, ClusterId, Fault, NetworkId, NodeId};
 
-use super::{InitOptions, internal};
-use crate::udp_ports;
+use std::sync::Arc;
+use anyhow::Context as _;
+use interfaces::Clock as _;
+use interfaces::store::Store as _;
+use pki::NodeTls;
+use state::{Author, Change, ChangeSet, Proposal};
+use types::{ManagerStatus, NetworkSpec, NodeRole, NodeSpec, NodeState, NodeStatus};
+use wiring::ManagerPart;
+
+use crate::checks::check_free;
+use crate::settings::Settings;
+use crate::{AGREEMENT_MAX, FirstManager, InitOptions, Member, Membership, address, internal, udp_ports};
 
 /// A new cluster, before anything of it is on disk.
 pub(super) struct InitPlan {
@@ -101,6 +111,109 @@ impl InitPlan {
             chain_pem: issued.chain_pem,
             roots_pem: self.root.certificate_pem(),
         })
+    }
+}
+
+impl Membership {
+    /// Makes this node the first manager of a new cluster.
+    pub async fn init(self: &Arc<Self>, request: InitOptions) -> Result<FirstManager, Fault> {
+        // Outside of a cluster there is none to go on with: docker begins one then, too.
+        let has_cluster = || self.dir.load().map(|known| known.is_some());
+        if request.force_new_cluster && has_cluster().map_err(|error| internal(&error))? {
+            return self.go_on_alone(&request).await;
+        }
+        let mut active = self.change().await;
+        check_free(&active)?;
+        let (listen, advertise) = (&request.listen_addr, &request.advertise_addr);
+        let addresses = address::read(listen, advertise, &request.data_path_addr)?;
+        let advertise = addresses.advertise;
+        let plan = InitPlan::new(&request, self.parts.ids.fork(), self.clock.now())?;
+        let settings = Settings::new(addresses, vec![advertise.to_string()]);
+        plan.check_ports().await?;
+        self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
+        active.begins();
+        match self.found(&plan, settings).await {
+            Ok(member) => active.member = Some(member),
+            Err(error) => {
+                let _ = self.dir.abandon();
+                return Err(internal(&error));
+            }
+        }
+        active.error = None;
+        active.until_it_counts().await?;
+        Ok(FirstManager {
+            node: plan.node,
+            worker_token: plan.cluster.worker_token.clone(),
+            address: advertise.to_string(),
+        })
+    }
+
+    async fn found(self: &Arc<Self>, plan: &InitPlan, settings: Settings) -> Result<Member> {
+        let stored = plan.certificate(self.clock.now())?;
+        self.dir.identity().save(&stored)?;
+        let tls = NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?;
+        // The first networks must not collide with this host's.
+        self.begin_data_path(&settings).await;
+        let manager = self.open_manager(&settings, &tls, plan.raft_id).await?;
+        let begun = async {
+            manager.store().raft().bootstrap().await.context("the store cannot begin")?;
+            let mut leadership = manager.store().leadership();
+            let leads = leadership.wait_for(|now| now.is_leader);
+            tokio::time::timeout(AGREEMENT_MAX, leads)
+                .await
+                .context("this manager does not come to lead")??;
+            self.write_first(&manager, plan, &settings, &tls).await?;
+            self.dir.keys().lock_with(&plan.cluster.unlock_key)
+        };
+        if let Err(error) = begun.await {
+            manager.stop().await;
+            return Err(error);
+        }
+        self.dir.save(&settings)?;
+        self.start_agent(settings, tls, Some(manager)).await
+    }
+
+    async fn write_first(
+        &self,
+        manager: &ManagerPart,
+        plan: &InitPlan,
+        settings: &Settings,
+        tls: &NodeTls,
+    ) -> Result<()> {
+        let status = NodeStatus {
+            state: NodeState::Unknown,
+            message: String::new(),
+            address: settings.advertise.ip().to_string(),
+            ..NodeStatus::default()
+        };
+        let node = types::Node {
+            id: plan.node,
+            meta: types::Meta::default(),
+            spec: NodeSpec {
+                role: NodeRole::Manager,
+                availability: plan.availability,
+                ..NodeSpec::default()
+            },
+            description: self.description.borrow().clone(),
+            status,
+            role: NodeRole::Manager,
+            manager: Some(ManagerStatus {
+                raft_id: plan.raft_id,
+                address: settings.advertise.to_string(),
+            }),
+            number: 0,
+            certificate_expires: tls.identity().not_after,
+            available_since: base::Timestamp::ZERO,
+        };
+        let changes = vec![
+            Change::CreateCluster(Box::new(plan.cluster.clone())),
+            Change::CreateNode(Box::new(node)),
+            Change::CreateNetwork { id: plan.ingress, spec: Arc::new(NetworkSpec::ingress()) },
+        ];
+        let atoms = vec![ChangeSet { author: Author::Api, changes }];
+        let applied = manager.store().propose(Proposal::new(self.clock.now(), atoms)).await?;
+        applied.results.into_iter().collect::<Result<Vec<()>, _>>()?;
+        Ok(())
     }
 }
 

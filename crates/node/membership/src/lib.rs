@@ -14,6 +14,7 @@ mod cluster_backup;
 mod cluster_link;
 mod data_path;
 mod found;
+mod join;
 mod leader_calls;
 mod lock;
 mod renewal;
@@ -34,23 +35,17 @@ use agent::{AgentHandle, GrpcDialer, TaskDb};
 use anyhow::{Context, Result};
 use clock::SystemClock;
 use image_sharing::ImageSharing;
-use interfaces::Clock;
 use interfaces::SharedIds;
-use interfaces::store::Store;
 use node_network::{NetworkAttacher, NodeNetwork};
 use node_volumes::VolumeService;
 use peers::Peers;
-use pki::files::StoredIdentity;
-use pki::{JoinToken, NodeKey, NodeTls};
+use pki::NodeTls;
 use runtime::ContainerRuntime;
-use state::{Author, Change, ChangeSet, Proposal};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 use types::{
-    Condition, ErrorCode, Fault, ManagerStatus, NetworkSpec, NodeDescription, NodeId, NodeRole,
-    NodeSpec, NodeState, NodeStatus,
+Condition, ErrorCode, Fault, NodeDescription, NodeId,
 };
-use wire::v1;
 use wiring::{ManagerPart, Parts};
 
 pub use calls::{CallAnswerer, Connection};
@@ -61,8 +56,6 @@ pub use settings::SwarmDir;
 pub use status::{Standing, StatusWatch};
 
 use calls::Answerers;
-use checks::{check_free, check_joined_ports, check_leave, with_ports};
-use found::InitPlan;
 use renewal::keep_membership;
 use settings::Settings;
 
@@ -293,206 +286,6 @@ impl Membership {
             );
         });
         Ok(Member { settings, tls, manager, agent: handle, agent_task, stop_agent, background })
-    }
-
-    /// Makes this node the first manager of a new cluster.
-    pub async fn init(self: &Arc<Self>, request: InitOptions) -> Result<FirstManager, Fault> {
-        // Outside of a cluster there is none to go on with: docker begins one then, too.
-        let has_cluster = || self.dir.load().map(|known| known.is_some());
-        if request.force_new_cluster && has_cluster().map_err(|error| internal(&error))? {
-            return self.go_on_alone(&request).await;
-        }
-        let mut active = self.change().await;
-        check_free(&active)?;
-        let (listen, advertise) = (&request.listen_addr, &request.advertise_addr);
-        let addresses = address::read(listen, advertise, &request.data_path_addr)?;
-        let advertise = addresses.advertise;
-        let plan = InitPlan::new(&request, self.parts.ids.fork(), self.clock.now())?;
-        let settings = Settings::new(addresses, vec![advertise.to_string()]);
-        plan.check_ports().await?;
-        self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
-        active.begins();
-        match self.found(&plan, settings).await {
-            Ok(member) => active.member = Some(member),
-            Err(error) => {
-                let _ = self.dir.abandon();
-                return Err(internal(&error));
-            }
-        }
-        active.error = None;
-        active.until_it_counts().await?;
-        Ok(FirstManager {
-            node: plan.node,
-            worker_token: plan.cluster.worker_token.clone(),
-            address: advertise.to_string(),
-        })
-    }
-
-    async fn found(self: &Arc<Self>, plan: &InitPlan, settings: Settings) -> Result<Member> {
-        let stored = plan.certificate(self.clock.now())?;
-        self.dir.identity().save(&stored)?;
-        let tls = NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?;
-        // The first networks must not collide with this host's.
-        self.begin_data_path(&settings).await;
-        let manager = self.open_manager(&settings, &tls, plan.raft_id).await?;
-        let begun = async {
-            manager.store().raft().bootstrap().await.context("the store cannot begin")?;
-            let mut leadership = manager.store().leadership();
-            let leads = leadership.wait_for(|now| now.is_leader);
-            tokio::time::timeout(AGREEMENT_MAX, leads)
-                .await
-                .context("this manager does not come to lead")??;
-            self.write_first(&manager, plan, &settings, &tls).await?;
-            self.dir.keys().lock_with(&plan.cluster.unlock_key)
-        };
-        if let Err(error) = begun.await {
-            manager.stop().await;
-            return Err(error);
-        }
-        self.dir.save(&settings)?;
-        self.start_agent(settings, tls, Some(manager)).await
-    }
-
-    async fn write_first(
-        &self,
-        manager: &ManagerPart,
-        plan: &InitPlan,
-        settings: &Settings,
-        tls: &NodeTls,
-    ) -> Result<()> {
-        let status = NodeStatus {
-            state: NodeState::Unknown,
-            message: String::new(),
-            address: settings.advertise.ip().to_string(),
-            ..NodeStatus::default()
-        };
-        let node = types::Node {
-            id: plan.node,
-            meta: types::Meta::default(),
-            spec: NodeSpec {
-                role: NodeRole::Manager,
-                availability: plan.availability,
-                ..NodeSpec::default()
-            },
-            description: self.description.borrow().clone(),
-            status,
-            role: NodeRole::Manager,
-            manager: Some(ManagerStatus {
-                raft_id: plan.raft_id,
-                address: settings.advertise.to_string(),
-            }),
-            number: 0,
-            certificate_expires: tls.identity().not_after,
-            available_since: base::Timestamp::ZERO,
-        };
-        let changes = vec![
-            Change::CreateCluster(Box::new(plan.cluster.clone())),
-            Change::CreateNode(Box::new(node)),
-            Change::CreateNetwork { id: plan.ingress, spec: Arc::new(NetworkSpec::ingress()) },
-        ];
-        let atoms = vec![ChangeSet { author: Author::Api, changes }];
-        let applied = manager.store().propose(Proposal::new(self.clock.now(), atoms)).await?;
-        applied.results.into_iter().collect::<Result<Vec<()>, _>>()?;
-        Ok(())
-    }
-
-    /// Joins a cluster with a token.
-    pub async fn join(self: &Arc<Self>, request: JoinOptions) -> Result<JoinedNode, Fault> {
-        let mut active = self.change().await;
-        check_free(&active)?;
-        if request.token.trim().is_empty() {
-            let message = "a valid join token is necessary to join this cluster";
-            let fault = Fault::invalid("--token", message);
-            return Err(fault.hint("ask a manager: shoal swarm join-token worker"));
-        }
-        let token: JoinToken = request.token.parse().map_err(|error: pki::TokenError| {
-            Fault::invalid("--token", error.to_string().trim_start_matches("--token: "))
-        })?;
-        let remotes = with_ports(&request.remotes)?;
-        let (listen, advertise) = (&request.listen_addr, &request.advertise_addr);
-        let addresses = address::read(listen, advertise, &request.data_path_addr)?;
-        check_joined_ports(&leader_calls::udp_ports(&token, &remotes).await?).await?;
-        self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
-        let key = NodeKey::generate().map_err(|error| internal(&error.into()))?;
-        let issued = leader_calls::issue(
-            &token,
-            &remotes,
-            &key,
-            request.availability,
-            &self.options.hostname,
-        )
-        .await?;
-        let managers = issued.managers.clone();
-        let settings = Settings::new(addresses, managers);
-        let joined = JoinedNode {
-            node: wire::id(&issued.node_id, "node_id")?,
-            is_manager: issued.role == NodeRole::Manager as i32,
-        };
-        active.begins();
-        match self.enter(settings, key, issued).await {
-            Ok(member) => active.member = Some(member),
-            Err(error) => {
-                let _ = self.dir.abandon();
-                return Err(internal(&error));
-            }
-        }
-        active.error = None;
-        active.until_it_counts().await?;
-        Ok(joined)
-    }
-
-    async fn enter(
-        self: &Arc<Self>,
-        settings: Settings,
-        key: NodeKey,
-        issued: v1::IssueResponse,
-    ) -> Result<Member> {
-        let stored = StoredIdentity { key, chain_pem: issued.certificate, roots_pem: issued.root };
-        self.dir.identity().save(&stored)?;
-        let tls = NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?;
-        let manager = match tls.identity().role {
-            pki::Role::Manager => Some(self.start_manager(&settings, &tls).await?),
-            pki::Role::Worker => None,
-        };
-        self.dir.save(&settings)?;
-        self.begin_data_path(&settings).await;
-        self.start_agent(settings, tls, manager).await
-    }
-
-    /// Leaves the cluster: stops the tasks and forgets everything of it.
-    pub async fn leave(self: &Arc<Self>, force: bool) -> Result<(), Fault> {
-        let mut active = self.change().await;
-        if active.member.is_none() && active.error.is_none() && !active.locked {
-            return Err(interfaces::membership::not_a_member());
-        }
-        if active.locked && !force {
-            return Err(Fault::new(ErrorCode::FailedPrecondition, lock::LEAVES_LOCKED));
-        }
-        active.member.as_ref().map_or(Ok(()), |member| check_leave(member, force))?;
-        let permit = checks::check_log(&self.dir, force)?;
-        if let Some(member) = &active.member {
-            self.parts.volumes.sync_volumes_before_stop().await;
-            member.background.abort();
-            self.parts.networks.release_guests().await;
-            if member.manager.is_some() {
-                // Best effort: the others may be away, which is why it is forced.
-                let others = member.settings.remotes.clone();
-                let leaving = leader_calls::leave_managers(&member.tls, &others);
-                let _ = tokio::time::timeout(Duration::from_secs(5), leaving).await;
-            }
-        }
-        if let Some(member) = active.member.take() {
-            active.show();
-            stop_member(member).await;
-        }
-        (active.error, active.locked) = (None, false);
-        self.parts.image_sharing.forget_cluster();
-        let graces = self.stop_graces();
-        // The file that makes this node a member goes first.
-        self.dir.clear(permit).map_err(|error| internal(&error))?;
-        active.show();
-        self.remove_tasks(&graces).await;
-        Ok(())
     }
 
     /// Stops what runs because of the membership; containers go on.

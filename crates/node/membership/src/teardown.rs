@@ -10,14 +10,53 @@ use futures::StreamExt as _;
 use interfaces::network::Network as _;
 use interfaces::runtime::Runtime as _;
 
-use types::NetworkMapUpdate;
+use std::sync::Arc;
+use std::time::Duration;
+use types::{ErrorCode, Fault, NetworkMapUpdate};
 
-use super::Membership;
+use crate::checks::{self, check_leave};
+use crate::{Membership, internal, leader_calls, lock, stop_member};
 
 /// Containers that are stopped side by side: more than a node has, as a rule.
 const STOPPED_AT_A_TIME: usize = 1_000;
 
 impl Membership {
+    /// Leaves the cluster: stops the tasks and forgets everything of it.
+    pub async fn leave(self: &Arc<Self>, force: bool) -> Result<(), Fault> {
+        let mut active = self.change().await;
+        if active.member.is_none() && active.error.is_none() && !active.locked {
+            return Err(interfaces::membership::not_a_member());
+        }
+        if active.locked && !force {
+            return Err(Fault::new(ErrorCode::FailedPrecondition, lock::LEAVES_LOCKED));
+        }
+        active.member.as_ref().map_or(Ok(()), |member| check_leave(member, force))?;
+        let permit = checks::check_log(&self.dir, force)?;
+        if let Some(member) = &active.member {
+            self.parts.volumes.sync_volumes_before_stop().await;
+            member.background.abort();
+            self.parts.networks.release_guests().await;
+            if member.manager.is_some() {
+                // Best effort: the others may be away, which is why it is forced.
+                let others = member.settings.remotes.clone();
+                let leaving = leader_calls::leave_managers(&member.tls, &others);
+                let _ = tokio::time::timeout(Duration::from_secs(5), leaving).await;
+            }
+        }
+        if let Some(member) = active.member.take() {
+            active.show();
+            stop_member(member).await;
+        }
+        (active.error, active.locked) = (None, false);
+        self.parts.image_sharing.forget_cluster();
+        let graces = self.stop_graces();
+        // The file that makes this node a member goes first.
+        self.dir.clear(permit).map_err(|error| internal(&error))?;
+        active.show();
+        self.remove_tasks(&graces).await;
+        Ok(())
+    }
+
     /// How long each task may take to stop, by its container. It is asked of the files of a
     /// membership, before they go.
     pub(super) fn stop_graces(&self) -> BTreeMap<String, Millis> {

@@ -43,7 +43,7 @@ impl<'a> Mounts<'a> {
                         id,
                         ownership,
                         seed,
-                        seed.as_ref().map(|seed| solver.recipe(seed.step)),
+                        seed.as_ref().map(|seed| solver.definition_key(seed.step)),
                     ));
                     caches
                         .entry(key)

@@ -1,0 +1,79 @@
+//! `swarm join`: trades a join token for a certificate, and starts the agent and any manager.
+
+use std::sync::Arc;
+
+use anyhow::Result;
+use interfaces::Clock as _;
+use pki::files::StoredIdentity;
+use pki::{JoinToken, NodeKey, NodeTls};
+use types::{Fault, NodeRole};
+use wire::v1;
+
+use crate::checks::{check_free, check_joined_ports, with_ports};
+use crate::settings::Settings;
+use crate::{JoinOptions, JoinedNode, Member, Membership, address, internal, leader_calls};
+
+impl Membership {
+    /// Joins a cluster with a token.
+    pub async fn join(self: &Arc<Self>, request: JoinOptions) -> Result<JoinedNode, Fault> {
+        let mut active = self.change().await;
+        check_free(&active)?;
+        if request.token.trim().is_empty() {
+            let message = "a valid join token is necessary to join this cluster";
+            let fault = Fault::invalid("--token", message);
+            return Err(fault.hint("ask a manager: shoal swarm join-token worker"));
+        }
+        let token: JoinToken = request.token.parse().map_err(|error: pki::TokenError| {
+            Fault::invalid("--token", error.to_string().trim_start_matches("--token: "))
+        })?;
+        let remotes = with_ports(&request.remotes)?;
+        let (listen, advertise) = (&request.listen_addr, &request.advertise_addr);
+        let addresses = address::read(listen, advertise, &request.data_path_addr)?;
+        check_joined_ports(&leader_calls::udp_ports(&token, &remotes).await?).await?;
+        self.dir.begin(self.clock.now()).map_err(|error| internal(&error))?;
+        let key = NodeKey::generate().map_err(|error| internal(&error.into()))?;
+        let issued = leader_calls::issue(
+            &token,
+            &remotes,
+            &key,
+            request.availability,
+            &self.options.hostname,
+        )
+        .await?;
+        let managers = issued.managers.clone();
+        let settings = Settings::new(addresses, managers);
+        let joined = JoinedNode {
+            node: wire::id(&issued.node_id, "node_id")?,
+            is_manager: issued.role == NodeRole::Manager as i32,
+        };
+        active.begins();
+        match self.enter(settings, key, issued).await {
+            Ok(member) => active.member = Some(member),
+            Err(error) => {
+                let _ = self.dir.abandon();
+                return Err(internal(&error));
+            }
+        }
+        active.error = None;
+        active.until_it_counts().await?;
+        Ok(joined)
+    }
+
+    async fn enter(
+        self: &Arc<Self>,
+        settings: Settings,
+        key: NodeKey,
+        issued: v1::IssueResponse,
+    ) -> Result<Member> {
+        let stored = StoredIdentity { key, chain_pem: issued.certificate, roots_pem: issued.root };
+        self.dir.identity().save(&stored)?;
+        let tls = NodeTls::new(&stored.key, &stored.chain_pem, &stored.roots_pem)?;
+        let manager = match tls.identity().role {
+            pki::Role::Manager => Some(self.start_manager(&settings, &tls).await?),
+            pki::Role::Worker => None,
+        };
+        self.dir.save(&settings)?;
+        self.begin_data_path(&settings).await;
+        self.start_agent(settings, tls, manager).await
+    }
+}
