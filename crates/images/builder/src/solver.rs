@@ -119,7 +119,9 @@ impl<'a> Solver<'a> {
     fn vertex(&self, at: StepNumber) -> Vertex {
         match (&self.plan.steps[at].name, self.definition_key(at)) {
             (name, "") => self.build.job.vertex(name),
-            (name, definition_key) => self.build.job.progress.vertex(definition_key.to_owned(), name),
+            (name, definition_key) => {
+                self.build.job.progress.vertex(definition_key.to_owned(), name)
+            }
         }
     }
 

@@ -93,7 +93,8 @@ async fn open_host(data_dir: &Path, run_dir: &Path) -> BuildHost {
     let networks = NetworkAttacher::new(network.await.unwrap(), cluster.clone(), ids.clone());
     let peers = Arc::new(Peers::new(cluster.clone()));
     let architecture = std::env::consts::ARCH.to_owned();
-    let sharing = ImageSharing::open(data_dir, architecture.clone(), runtime.clone(), cluster, peers);
+    let sharing =
+        ImageSharing::open(data_dir, architecture.clone(), runtime.clone(), cluster, peers);
     BuildHost {
         runtime,
         networks: Arc::new(networks),

@@ -18,8 +18,8 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::{Code, Status};
 use types::{Node, NodeDescription, NodeRole};
 
-use types::{ManagerStatus, NodeSpec};
 use state::{Author, Change, ChangeSet, Proposal};
+use types::{ManagerStatus, NodeSpec};
 use wire::v1;
 
 use super::*;

@@ -2,25 +2,27 @@
 //!
 //! Everything that can be checked is checked before anything is written to disk.
 
+use std::sync::Arc;
+
+use anyhow::Context as _;
 use anyhow::Result;
 use base::{IdSource, Timestamp};
-use ipnet::Ipv6Net;
-use pki::files::StoredIdentity;
-use pki::{JoinToken, NodeKey, RootCa, Subject};
-use types::{Availability, Cluster, ClusterId, Fault, NetworkId, NodeId};
-
-use std::sync::Arc;
-use anyhow::Context as _;
 use interfaces::Clock as _;
 use interfaces::store::Store as _;
+use ipnet::Ipv6Net;
 use pki::NodeTls;
+use pki::files::StoredIdentity;
+use pki::{JoinToken, NodeKey, RootCa, Subject};
 use state::{Author, Change, ChangeSet, Proposal};
+use types::{Availability, Cluster, ClusterId, Fault, NetworkId, NodeId};
 use types::{ManagerStatus, NetworkSpec, NodeRole, NodeSpec, NodeState, NodeStatus};
 use wiring::ManagerPart;
 
 use crate::checks::check_free;
 use crate::settings::Settings;
-use crate::{AGREEMENT_MAX, FirstManager, InitOptions, Member, Membership, address, internal, udp_ports};
+use crate::{
+    AGREEMENT_MAX, FirstManager, InitOptions, Member, Membership, address, internal, udp_ports,
+};
 
 /// A new cluster, before anything of it is on disk.
 pub(super) struct InitPlan {

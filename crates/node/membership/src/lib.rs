@@ -43,9 +43,7 @@ use pki::NodeTls;
 use runtime::ContainerRuntime;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
-use types::{
-Condition, ErrorCode, Fault, NodeDescription, NodeId,
-};
+use types::{Condition, ErrorCode, Fault, NodeDescription, NodeId};
 use wiring::{ManagerPart, Parts};
 
 pub use calls::{CallAnswerer, Connection};

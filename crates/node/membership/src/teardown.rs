@@ -3,15 +3,14 @@
 //! While a container exists, nothing that it or the next daemon needs is removed.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use agent::TaskDb;
 use base::Millis;
 use futures::StreamExt as _;
 use interfaces::network::Network as _;
 use interfaces::runtime::Runtime as _;
-
-use std::sync::Arc;
-use std::time::Duration;
 use types::{ErrorCode, Fault, NetworkMapUpdate};
 
 use crate::checks::{self, check_leave};

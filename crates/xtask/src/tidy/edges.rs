@@ -48,9 +48,10 @@ fn place_of(root: &Path, package: &Package) -> String {
 
 /// `true` if an entry of the directions allows the dependency: an entry may be for tests alone.
 fn is_listed(entry: &str, edge: &Edge<'_>, to: &str) -> bool {
+    let is_match = |pattern: &str| pattern == edge.name || matches(pattern, to);
     match entry.strip_suffix(" in tests") {
-        Some(pattern) => edge.is_dev && matches(pattern, to),
-        None => matches(entry, to),
+        Some(pattern) => edge.is_dev && is_match(pattern),
+        None => is_match(entry),
     }
 }
 
@@ -196,7 +197,7 @@ mod tests {
 | --- | --- | --- |
 | core/base | – | domain |
 | core/state | core/types | Raft |
-| control/store | core/state, common/wire, common/pki in tests | x |
+| control/store | core/state, wire, pki in tests | x |
 | test/* | * | – |
 
 <!-- tidy: confined -->
@@ -240,7 +241,7 @@ mod tests {
             ("core/base", "types", Some("core/types"), false),
             ("control/store", "testkit", Some("test/testkit"), false),
             ("control/store", "pki", Some("common/pki"), false),
-            ("shell/unheard", "state", Some("core/state"), false),
+            ("node/unheard", "state", Some("core/state"), false),
             ("core/state", "tokio", None, false),
             ("core/state", "proptest", None, false),
             ("control/manager", "openraft", None, false),
@@ -252,10 +253,10 @@ mod tests {
     #[test]
     fn a_crate_without_a_row_is_named() {
         let rules = Rules::parse(DOCUMENT).unwrap();
-        let places = BTreeMap::from([("x".to_owned(), "shell/x".to_owned())]);
+        let places = BTreeMap::from([("x".to_owned(), "node/x".to_owned())]);
         assert_eq!(
             rules.unknown(&places)[0].to_string(),
-            "ARCHITECTURE.md:1: the directions do not name shell/x"
+            "ARCHITECTURE.md:1: the directions do not name node/x"
         );
         assert!(Rules::parse("no tables").is_err());
     }

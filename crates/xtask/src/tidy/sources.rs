@@ -21,6 +21,7 @@ pub(crate) fn check(path: &Path, text: &str) -> Vec<Finding> {
     source.function_sizes(&mut findings);
     source.leftovers(&mut findings);
     source.selects(&mut findings);
+    source.tuple_bindings(&mut findings);
     source.unsafe_allowances(&mut findings);
     findings
 }
@@ -57,7 +58,8 @@ impl<'a> Source<'a> {
             !line.is_empty() && !line.starts_with("#![") && !line.starts_with("// SPDX")
         });
         if !first.is_some_and(|line| line.starts_with("//! ")) {
-            findings.push(self.finding(1, "a module opens with //! docs: what it owns"));
+            findings
+                .push(self.finding(1, "a module starts with a //! comment that says what it does"));
         }
     }
 
@@ -122,6 +124,20 @@ impl<'a> Source<'a> {
         }
     }
 
+    /// Finds `let (a, b) = (x, y);`, which is harder to read than two bindings.
+    fn tuple_bindings(&self, findings: &mut Vec<Finding>) {
+        for (at, _) in self.code.match_indices("let (") {
+            let is_statement = self.code[..at].trim_end().ends_with([';', '{', '}']);
+            let value = after_parentheses(&self.code[at + "let ".len()..])
+                .and_then(|rest| rest.strip_prefix('='))
+                .and_then(|value| after_parentheses(value.trim_start()));
+            if is_statement && value.is_some_and(|rest| rest.starts_with(';')) {
+                let line = line_of(&self.code, at);
+                findings.push(self.finding(line, "write one binding per `let`"));
+            }
+        }
+    }
+
     fn unsafe_allowances(&self, findings: &mut Vec<Finding>) {
         if UNSAFE_ALLOWED.iter().any(|folder| self.path.starts_with(folder)) {
             return;
@@ -182,6 +198,17 @@ fn body_end(signature: &str) -> Option<usize> {
     None
 }
 
+/// Returns what follows the parenthesised group that `code` starts with.
+fn after_parentheses(code: &str) -> Option<&str> {
+    let inner = code.strip_prefix('(')?;
+    let mut depth = 1_usize;
+    let end = inner.find(|c| {
+        depth = depth + usize::from(c == '(') - usize::from(c == ')');
+        depth == 0
+    })?;
+    Some(inner[end + 1..].trim_start())
+}
+
 fn line_of(text: &str, at: usize) -> usize {
     text[..at].matches('\n').count() + 1
 }
@@ -215,10 +242,11 @@ mod tests {
         let long_file = format!("//! D.\n{}", "// line\n".repeat(600));
         let wide = format!("//! D.\n// {}\n", "x".repeat(98));
         for (text, expected) in [
-            ("fn f() {}\n", "a.rs:1: a module opens with //! docs: what it owns"),
+            ("fn f() {}\n", "a.rs:1: a module starts with a //! comment that says what it does"),
             (long_function.as_str(), "a.rs:2: fn f has 72 lines, at most 70"),
             (long_file.as_str(), "a.rs:1: 601 lines without tests, at most 600"),
             (wide.as_str(), "a.rs:2: 101 characters wide, at most 100"),
+            ("//! D.\nfn f() { let (a, b) = (g(), 2); }\n", "a.rs:2: write one binding per `let`"),
             ("//! D.\nfn f() { todo!() }\n", "a.rs:2: todo! may not stay"),
             ("//! D.\nfn f() { select! { x } }\n", "a.rs:2: select! starts with `biased;`"),
             (concat!("//! D.\n// FIX", "ME: x\n"), concat!("a.rs:2: FIX", "ME may not stay")),
@@ -236,6 +264,8 @@ mod tests {
             ("a.rs", "//! D.\nfn f() { tokio::select! { biased; _ = x => {} } }\n"),
             ("a.rs", "//! D.\nfn f() { g(\"todo!()\") }\n"),
             ("a.rs", "#![allow(dead_code)]\n//! D.\ntrait T { fn f(&self); }\n"),
+            ("a.rs", "//! D.\nfn f() { let (a, b) = (x, y).max(z); let (c, d) = g(); }\n"),
+            ("a.rs", "//! D.\nfn f() { let (Some(a), 1) = (x, y) else { return }; }\n"),
             ("a.rs", tests.as_str()),
             ("crates/containers/shim/src/lib.rs", "//! D.\n#![allow(unsafe_code)]\n"),
             ("crates/common/wire/src/generated/x.rs", "fn f() { todo!() }\n"),
